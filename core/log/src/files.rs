@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 pub const EPOCH_FILE: &str = "broker-epoch";
 
 /// The file with the id and path of each log directory, in the directory of the metadata log. In
-/// place of a corrupt or lost one, the store reports the checksums that it may have had, in
-/// hexadecimal.
+/// place of a corrupt one, the store reports the checksum that its content had, in hexadecimal, and
+/// in place of a lost one an empty file.
 pub const DIR_IDS_FILE: &str = "directory-ids";
 
 /// The file that lists the logs which compaction may have overtaken, in the directory of the
@@ -25,8 +25,15 @@ pub const STALE_LOGS_FILE: &str = "void-logs";
 /// target directory.
 pub const PENDING_MOVES_FILE: &str = "pending-moves";
 
+/// In the directory of the metadata log, during a scrub that takes more than one interval. A wrong
+/// position only shortens or repeats part of one pass.
+pub const SCRUB_POSITION_FILE: &str = "scrub-position";
+
+/// In the folder of a log from which `klamm repair` has dropped records.
+pub const REPAIR_MARKER_FILE: &str = "incomplete-after-repair";
+
 /// The small files that a broker keeps in its log directories, besides those of the metadata log,
-/// the scrubber's position, [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
+/// [`SCRUB_POSITION_FILE`], [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
 pub const FILES: [&str; 5] =
     [DIR_IDS_FILE, STALE_LOGS_FILE, EPOCH_FILE, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE];
 

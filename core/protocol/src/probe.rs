@@ -784,6 +784,10 @@ mutants! {
     EmptyVotersElect = "empty-voters-elect",
     /// A node sends klamm's own requests to a peer that has not announced them.
     OwnApisAssumed = "own-apis-assumed",
+    /// A state file is used although it does not match its header.
+    StateFileUnverified = "state-file-unverified",
+    /// A node starts on a log directory of a newer format version.
+    NewerFormatOpened = "newer-format-opened",
 }
 
 #[cfg(feature = "sim")]

@@ -90,7 +90,7 @@ class Damage:
         return sorted(path.resolve() for pattern in self.patterns for path in (data / self.log).glob(pattern) if path.stat().st_size)
 
 
-LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex", "*.layout.tmp")
+LOG, SEGMENTS, INDEXES = f"{TOPIC}-0", ("*.log",), ("*.index", "*.timeindex", "*.layout")
 JOURNAL = "../journal-?.wal"
 DAMAGES = [
     Damage(LOG, SEGMENTS, flip, newest_only=True),
@@ -99,7 +99,7 @@ DAMAGES = [
     Damage(LOG, SEGMENTS, remove),
     Damage(LOG, SEGMENTS, flip_last_batch, newest_only=True),
     Damage(METADATA_LOG, SEGMENTS, shorten, newest_only=True),
-    Damage(LOG, ("../durable-bounds.tmp",), any_damage),
+    Damage(LOG, ("../durable-bounds",), any_damage),
     Damage(LOG, ("../spare-space.tmp",), any_damage),
     Damage(LOG, INDEXES, any_damage),
     Damage(LOG, ("*.snapshot", "*-checkpoint", "../*-checkpoint"), any_damage),
@@ -116,7 +116,7 @@ DAMAGES = [
     Damage(LOG, ("partition.metadata",), any_damage),
     Damage(f"{OFFSETS}-0", ("*",), any_damage),
     Damage(LOG, (JOURNAL,), any_damage),
-    Damage(METADATA_LOG, ("quorum-state", "../meta.properties"), any_damage, may_refuse=True),
+    Damage(METADATA_LOG, ("quorum-state", "../meta.properties", "../format-version"), any_damage, may_refuse=True),
 ]
 
 

@@ -191,5 +191,5 @@ def test_secure_upgrade(new_cluster, klamm, folder, pytestconfig, release):
         log = cluster.output(order[0]).read_text()
         expect(f"node {order[0]} reports corruption", [line for line in log.splitlines() if "corrupt" in line], [])
     total = sum(rounds().values())
-    releases.check_refuses_journal(cluster, old)
+    releases.check_refuses_newer(cluster, old)
     print(f"3 secured nodes upgraded; each serves exactly the {total} committed transactions, and none of the {total} aborted ones")

@@ -73,5 +73,5 @@ def test_tiered_upgrade(new_cluster, klamm, folder, pytestconfig):
     require(tiers.offset(cluster, TOPIC, 0, EARLIEST) == 280, "the log start offset is wrong without the bucket")
     unmounted.rename(volume)
     produce(cluster)
-    releases.check_refuses_journal(cluster, old)
+    releases.check_refuses_newer(cluster, old)
     print("3 nodes with a tiered topic upgraded; retention and DeleteRecords worked at each step")

@@ -153,5 +153,5 @@ def test_upgrade(new_cluster, klamm, pytestconfig, kill):
         if (offsets := retry("fetching offsets", partial(committed, cluster, member.group))) != ends:
             raise CheckError(f"group {member.group} has offsets {offsets}, but committed {ends}")
     check_transactions(cluster)
-    releases.check_refuses_journal(cluster, old)
+    releases.check_refuses_newer(cluster, old)
     print(f"3 nodes upgraded; all {total} acknowledged records are there, once and in order, both groups read them, and transactions work")

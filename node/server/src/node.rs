@@ -487,6 +487,7 @@ fn remedy(why: &OpenError) -> &'static str {
              --ignore-formatted FILE`"
         }
         OpenError::Foreign(_) => "; give each node its own directories in `log.dirs`",
+        OpenError::Newer(_) => "",
         OpenError::Disk(_) => {
             "; the node cannot run without this directory, which holds the metadata log. Check \
              that its disk, and the target of every symbolic link in it, is mounted and works"
@@ -609,8 +610,8 @@ fn metadata_remedy(config: &Config, cluster: &str, dir: DirId) -> String {
     )
 }
 
-/// Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a leader if Kafka
-/// starts next. The third field shows that klamm wrote it.
+/// In the format of Kafka's `.kafka_cleanshutdown`. Its broker epoch keeps the broker eligible as a
+/// leader if Kafka starts next. The third field shows that klamm wrote it.
 fn clean_mark(durability: Durability, broker_epoch: Option<i64>) -> Bytes {
     let durability = match durability {
         Durability::Fsync => "fsync",

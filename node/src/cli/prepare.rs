@@ -85,12 +85,10 @@ async fn recover(config: &Config) -> Result<()> {
     if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).is_file()) {
         bail!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display());
     }
-    for dir in &config.log_dirs {
-        takeover::let_kafka_in(&AnyFs::new(Disk::as_is(dir)))
-            .await
-            .with_context(|| format!("cannot prepare {}", dir.display()))?;
-    }
-    Ok(())
+    let dirs: Vec<_> = config.log_dirs.iter().map(|dir| AnyFs::new(Disk::as_is(dir))).collect();
+    takeover::let_kafka_in(&dirs).await.map_err(|(dir, error)| {
+        anyhow!("cannot prepare {}: {error}", config.log_dirs[usize::from(dir.0)].display())
+    })
 }
 
 fn check_moves(dir: &Path) -> Result<()> {

@@ -21,7 +21,7 @@ use klamm_server::bootstrap::initial_voters::{self, InitialVoters};
 use klamm_server::bootstrap::preflight::{self, Inspection};
 use klamm_server::security::Security;
 use klamm_server::{Node, Sizes, Stopped, World, remote};
-use klamm_store::{CLEAN_FILE, Identity, MetaProperties, takeover};
+use klamm_store::{CLEAN_FILE, Identity, KAFKA_CLEAN_FILE, MetaProperties, takeover};
 use klamm_sys::clock::Clock;
 use klamm_sys::fs::{AnyFs, Disk};
 use klamm_sys::poll_until;
@@ -138,7 +138,10 @@ impl Serve {
             take_over(config, &disks, inspection).await?;
         }
         let pages = Pages::open(config, &disks, has_acls).await?;
-        let was_closed = config.log_dirs.iter().any(|dir| dir.join(CLEAN_FILE).is_file());
+        let was_closed = config
+            .log_dirs
+            .iter()
+            .any(|dir| [CLEAN_FILE, KAFKA_CLEAN_FILE].iter().any(|name| dir.join(name).is_file()));
         let guard = takeover::keep_kafka_out(file_systems(&disks));
         let world = world(cluster.clone(), &disks, 1);
         let mut starting =

@@ -23,8 +23,10 @@ pub(super) async fn close(
     cx.dir.flush_bounds().await?;
     cx.dir.save_points().await?;
     closed.into_iter().collect::<Result<(), StoreFault>>()?;
-    let is_replayed = journal::admit_older_releases(&cx.dir.fs).await;
-    if is_replayed.map_err(|error| cx.dir.take_offline(format!("closing the journal: {error}")))? {
+    let journal = journal::journal_files(&cx.dir.fs)
+        .await
+        .map_err(|error| cx.dir.take_offline(format!("closing the journal: {error}")))?;
+    if journal.is_empty() {
         replace(&cx.dir.fs, CLEAN_FILE, mark)
             .await
             .map_err(|error| cx.dir.fault("replacing", CLEAN_FILE, &error))?;

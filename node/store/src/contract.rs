@@ -1092,15 +1092,16 @@ async fn leftovers_are_removed(fs: &AnyFs) {
         fs.list("").await.expect("the root").into_iter().map(|entry| entry.name).collect();
     let root: Vec<_> =
         root.into_iter().filter(|name| format::checksum::subject(name).is_none()).collect();
-    let guard = "journal-needs-a-newer-release.pending.tmp";
     assert_eq!(
         root,
         [
-            super::CLEAN_FILE,
+            ".kafka_cleanshutdown",
             ".lock",
-            super::BOUNDS_FILE,
-            guard,
+            "durable-bounds",
+            "durable-bounds.tmp",
+            "format-version",
             "meta.properties",
+            "not-for-kafka-or-older-klamm",
             "recovery-point-offset-checkpoint",
             "t-0"
         ]

@@ -16,10 +16,10 @@
 //! | `operations` `close` `router` | create, delete, roll, truncate and restart · the clean shutdown · which directory has a log |
 //! | `commit` `compaction` | group commit, the journal's commits and checkpoints · copying retained records, and the swap |
 //! | `log` `repair` `takeover` | one log: its state, writer, reads and small files · offline repair · preparing Apache Kafka's directories |
-//! | `recovery` | loading one log from its files |
+//! | `recovery` `legacy` | loading one log from its files · converting a directory from and to the format before version 12 |
 //! | `directory` `journal` | online state, recovery points, free space · the journal's files and their replay |
 //! | `segment` | indexes, reading batches, the cache of open files, the segments of a log |
-//! | `format` | file names and which are the node's own, checksums, small files, durable bounds |
+//! | `format` | file names and which are the node's own, the format version, state files, checksums, durable bounds |
 //! | `completions` `queue` `permits` | outstanding operations · a serial queue · limits on operations that hold files |
 //! | `tasks` `options` `pacer` | the executor · the settings · how much bulk I/O may be in flight |
 #![forbid(unsafe_code)]
@@ -34,6 +34,7 @@ pub mod contract;
 mod directory;
 mod format;
 mod journal;
+mod legacy;
 mod log;
 mod open;
 mod operations;
@@ -51,10 +52,12 @@ mod worker;
 
 pub use completions::Outstanding;
 pub use format::bounds::{BOUNDS_FILE, synced_ends};
-pub use format::names::CLEAN_FILE;
+pub use format::names::{CLEAN_FILE, KAFKA_CLEAN_FILE, OLD_BOUNDS_FILE, VERSION_FILE};
 pub use format::ownership::{is_volume_entry, obstacles_to_format, undo_interrupted_format};
 pub use format::properties::{Identity, MetaProperties};
 pub use format::replace::replace;
+pub use format::state_file::with_header;
+pub use format::version::{FORMAT_VERSION, newer_format};
 pub use journal::{JOURNAL_FILES, JournalCounters};
 pub use open::{OpenError, format, lock_dir, properties, put_checkpoint};
 pub use options::{Options, SpacePolicy};

@@ -10,14 +10,16 @@ use super::format::io::{
 };
 use super::format::mark::take_mark;
 use super::format::names::{
-    CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART, SWAP,
-    is_deleted_folder, is_log_folder, is_stray_folder,
+    CLEAN_FILE, CLEANED, COMPACTED_FILE, CORRUPT, EPOCHS_FILE, LOCK_FILE, POINTS_FILE, RESTART,
+    SWAP, VERSION_FILE, is_deleted_folder, is_log_folder, is_stray_folder,
 };
 use super::format::ownership::{holds_no_log, is_root_file, is_unlinked};
 use super::format::properties::{Identity, MetaProperties};
 use super::format::replace::replace;
 use super::format::replaced::ReplacedSegment;
+use super::format::{state_file, version};
 use super::journal::{self, Leftovers};
+use super::legacy;
 use super::log::{DirContext, LogState};
 use super::options::Options;
 use super::permits::Permits;
@@ -29,7 +31,6 @@ use super::worker::Worker;
 use bytes::Bytes;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::CATCH_UP_FILE;
-use klamm_log::files::DIR_IDS_FILE;
 use klamm_log::files::EPOCH_FILE;
 use klamm_log::files::STALE_LOGS_FILE;
 use klamm_log::files::ran_with_fsync;
@@ -56,6 +57,8 @@ pub enum OpenError {
     Unformatted,
     /// Its `meta.properties` cannot be read, or names another cluster or node.
     Foreign(String),
+    /// A newer release has written it.
+    Newer(String),
     /// The disk failed.
     Disk(String),
 }
@@ -67,18 +70,20 @@ impl fmt::Display for OpenError {
             Self::Unformatted => {
                 write!(f, "it is not formatted: it has no {}", MetaProperties::FILE)
             }
-            Self::Foreign(why) | Self::Disk(why) => write!(f, "{why}"),
+            Self::Foreign(why) | Self::Newer(why) | Self::Disk(why) => write!(f, "{why}"),
         }
     }
 }
 
 impl std::error::Error for OpenError {}
 
-/// Makes a log directory: writes its `meta.properties`, replacing an old one.
+/// Makes a log directory: writes its `meta.properties`, replacing an old one, and its format
+/// version. Kafka can use it until klamm first opens it.
 ///
 /// # Errors
 /// As the disk reports.
 pub async fn format(fs: &AnyFs, properties: &MetaProperties) -> io::Result<()> {
+    version::record(fs).await?;
     replace(fs, MetaProperties::FILE, properties.encode().into()).await
 }
 
@@ -276,18 +281,22 @@ async fn recreate_missing(dirs: &mut [(DirId, Result<Ready, OpenError>)]) {
 /// Locks a directory and reads its small files.
 async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenError> {
     let held = lock_dir(&fs).await?;
+    let version = version::read(&fs).await.map_err(|error| {
+        // An error of the operating system has no message of its own.
+        let is_newer = error.kind() == io::ErrorKind::Unsupported && error.get_ref().is_some();
+        if is_newer { OpenError::Newer(error.to_string()) } else { disk(error) }
+    })?;
     let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
-    let checksums = Checksums::among(&fs.list("").await.map_err(disk)?);
-    is_usable(&fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes())
-        .await
-        .map_err(disk)?;
-    let clean = take_mark(&fs).await.map_err(disk)?;
+    verify_properties(&fs, &properties).await.map_err(disk)?;
+    let old_mark = legacy::upgrade(&fs, version).await.map_err(disk)?;
+    let clean = take_mark(&fs, CLEAN_FILE).await.map_err(disk)?.or(old_mark);
     let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
     let leftovers = journal::replay(&fs, &bounds)
         .await
         .map_err(|error| disk(format!("replaying the journal: {error}")))?;
     let entries = fs.list("").await.map_err(disk)?;
+    let checksums = Checksums::among(&entries);
     let has_epoch_file = entries.iter().any(|entry| entry.name == EPOCH_FILE);
     let mut saved = read_root(&fs, &entries, &checksums).await.map_err(disk)?;
     let points = decode_offsets(saved.remove(POINTS_FILE).as_ref());
@@ -303,7 +312,7 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     .await;
     let folders = logs.clone();
     saved.extend(fs.together(|fs| other_files(fs, folders)).await.map_err(disk)?);
-    substitute_lost_files(&fs, &checksums, &bounds, &mut saved).await.map_err(disk)?;
+    restore_start_offsets(&fs, &checksums, &bounds, &mut saved).await.map_err(disk)?;
     let may_have_synced =
         ran_with_fsync(&saved) || (has_epoch_file && !saved.contains_key(EPOCH_FILE));
     let starts = decode_offsets(saved.get(START_OFFSETS_FILE));
@@ -318,8 +327,13 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     Ok(Ready { dir, properties, clean, saved, logs, starts, leftovers, may_have_synced })
 }
 
-/// Adds to `saved` what stands in for small files that have a checksum, but are corrupt or lost.
-async fn substitute_lost_files(
+async fn verify_properties(fs: &AnyFs, properties: &MetaProperties) -> io::Result<()> {
+    let checksums = Checksums::among(&fs.list("").await?);
+    is_usable(fs, &checksums, MetaProperties::FILE, properties.encode().as_bytes()).await.map(drop)
+}
+
+/// Rebuilds the log start offsets if their checkpoint is corrupt or lost.
+async fn restore_start_offsets(
     fs: &AnyFs,
     checksums: &Checksums,
     bounds: &Bounds,
@@ -331,14 +345,6 @@ async fn substitute_lost_files(
             Err(error) if !is_full(&error) => return Err(error),
             Ok(()) | Err(_) => saved.insert(START_OFFSETS_FILE.to_owned(), rebuilt),
         };
-    }
-    // The broker must not take these for absent if they are corrupt or lost.
-    for (name, substitute) in
-        [(CATCH_UP_FILE, String::new()), (DIR_IDS_FILE, checksums.digits_of(DIR_IDS_FILE))]
-    {
-        if !checksums.of(name).is_empty() {
-            saved.entry(name.to_owned()).or_insert(substitute.into());
-        }
     }
     Ok(())
 }
@@ -356,17 +362,26 @@ async fn read_root(
                 probe!("recovery removed a folder that was half made or half removed");
                 remove_folder(fs, name).await?;
             }
-        } else if name == BOUNDS_FILE
+        } else if [BOUNDS_FILE, LOCK_FILE, VERSION_FILE, MetaProperties::FILE].contains(&&**name)
             || journal::is_journal_file(name)
             || checksum::subject(name).is_some()
+            || state_file::is_marker(name)
         {
-            // Not temporary, despite the name.
+            // The store's own.
         } else if name.ends_with(".tmp") {
             if is_root_file(name) {
                 remove_if_there(fs, name).await?;
             }
-        } else if ![LOCK_FILE, MetaProperties::FILE].contains(&name.as_str()) {
+        } else {
             save_other(fs, checksums, name.clone(), SMALL_BYTES, &mut saved).await?;
+        }
+    }
+    for name in state_file::REQUIRED {
+        let marker = state_file::marker(name);
+        if entries.iter().any(|entry| entry.name == marker) {
+            saved.entry(name.to_owned()).or_default();
+        } else if saved.contains_key(name) {
+            state_file::mark_required(fs, name).await?;
         }
     }
     Ok(saved)
@@ -410,8 +425,10 @@ async fn save_others(
     saved: &mut BTreeMap<String, Bytes>,
 ) -> io::Result<()> {
     // Kafka's `.part` is a snapshot that was not fetched to its end.
-    const OWN: [&str; 9] = [
+    const OWN: [&str; 11] = [
         ".log",
+        ".layout",
+        checksum::SUFFIX,
         ".index",
         ".timeindex",
         ".snapshot",
@@ -457,6 +474,7 @@ async fn save_other(
 ) -> io::Result<()> {
     let is_foreign = !path.starts_with(METADATA_FOLDER)
         && !klamm_log::files::FILES.contains(&&*path)
+        && path != CATCH_UP_FILE
         && !checksum::covers(&path);
     match read_at_most(fs, &path, most).await {
         Err(error)
@@ -467,9 +485,10 @@ async fn save_other(
             probe!("a file that is none of the node's is passed over");
         }
         outcome => {
-            if let Some(bytes) = outcome?
-                && (!checksum::covers(&path) || is_usable(fs, checksums, &path, &bytes).await?)
-            {
+            let Some(bytes) = outcome? else { return Ok(()) };
+            if state_file::is_state_file(&path) {
+                saved.extend(state_file::load(&path, &bytes)?.map(|content| (path, content)));
+            } else if !checksum::covers(&path) || is_usable(fs, checksums, &path, &bytes).await? {
                 saved.insert(path, bytes);
             }
         }

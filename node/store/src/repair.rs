@@ -15,13 +15,14 @@ use super::format::inventory::Inventory;
 use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
 use super::format::mark::take_mark;
 pub use super::format::names::CORRUPT;
-use super::format::names::{EPOCHS_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder};
+use super::format::names::{CLEAN_FILE, EPOCHS_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder};
 use super::format::ownership::holds_no_log;
 use super::format::replace::replace;
 use super::format::swap::{Compacted, read_compacted, save_compacted};
+use super::format::{state_file, version};
 use super::journal::{self, Leftovers, Overlay};
+use super::legacy;
 use super::recovery::salvage::{Salvaged, Skipped, salvage};
-use super::segment::layout::Layout;
 use super::tasks::lock;
 use bytes::Bytes;
 use interrupted::Interrupted;
@@ -100,16 +101,20 @@ impl Damage {
 
 impl Directory {
     /// Locks the directory. It writes nothing: a journal that a crash has left is replayed only
-    /// before a repair, and until then in memory.
+    /// before a repair, and until then in memory. An earlier format is upgraded then too.
     ///
     /// # Errors
-    /// `WouldBlock` if a node is running on it; otherwise as the disk reports.
+    /// `WouldBlock` if a node is running on it, and `Unsupported` if it has a newer format;
+    /// otherwise as the disk reports.
     pub async fn lock(fs: AnyFs) -> io::Result<Self> {
         // A node creates the file, so without it none is running.
         let has_lock_file = fs.list("").await?.iter().any(|entry| entry.name == LOCK_FILE);
         let lock = Mutex::new(if has_lock_file { Some(fs.lock(LOCK_FILE).await?) } else { None });
+        version::read(&fs).await?;
         let journal = Mutex::new(Overlay::read(&fs).await?);
-        Ok(Self { bounds: Bounds::read(fs.clone()).await?, fs, journal, lock })
+        let bounds =
+            Bounds::read_from(fs.clone(), legacy::bounds_file(&fs.list("").await?)).await?;
+        Ok(Self { fs, bounds, journal, lock })
     }
 
     /// Must precede every change.
@@ -118,6 +123,7 @@ impl Directory {
             let held = self.fs.lock(LOCK_FILE).await?;
             *lock(&self.lock) = Some(held);
         }
+        legacy::upgrade(&self.fs, version::read(&self.fs).await?).await?;
         let leftovers = journal::replay(&self.fs, &self.bounds).await?;
         *lock(&self.journal) = Overlay::default();
         Ok(leftovers)
@@ -267,7 +273,7 @@ impl Directory {
     pub async fn reset_derived_files(&self, folder: &str) -> io::Result<()> {
         self.prepare_to_write().await?;
         let fs = &self.fs;
-        take_mark(fs).await?;
+        take_mark(fs, CLEAN_FILE).await?;
         let mut points = self.offsets(POINTS_FILE).await?;
         points.remove(folder);
         self.bounds.update(folder, |bound| bound.needs_snapshot = false).await?;
@@ -285,7 +291,8 @@ impl Directory {
     pub async fn forget_broker_epoch(&self) -> io::Result<()> {
         self.prepare_to_write().await?;
         // A corrupt file proves no epoch.
-        let Some(text) = self.intact_text(EPOCH_FILE).await? else { return Ok(()) };
+        let Some(content) = state_file::read(&self.fs, EPOCH_FILE).await? else { return Ok(()) };
+        let text = String::from_utf8_lossy(&content);
         let Some((_, durability)) = text.split_once(' ') else { return Ok(()) };
         replace(&self.fs, EPOCH_FILE, format!("{NO_EPOCH} {durability}").into()).await
     }
@@ -299,9 +306,9 @@ impl Directory {
         let changed =
             dropped.first().into_iter().chain(damage.lost.first().map(|lost| &lost.start)).min();
         if let Some(&changed) = changed {
-            let earlier = read_text(fs, &marker_path(folder))
+            let earlier = state_file::read(fs, &marker_path(folder))
                 .await?
-                .map_or(changed, |marker| first_dropped(marker.as_bytes()));
+                .map_or(changed, |marker| first_dropped(&marker));
             replace(fs, &marker_path(folder), format!("{}\n", changed.min(earlier).0).into())
                 .await?;
         }
@@ -373,7 +380,7 @@ impl Directory {
             .await?
             .unwrap_or_default();
         let bytes = lock(&self.journal).apply(folder, base, stored);
-        salvage(&bytes, offsets, epoch, Layout::open(fs, folder, base).await?).await
+        salvage(&bytes, offsets, epoch, legacy::open_layout(fs, folder, base).await?).await
     }
 
     /// Writes a durable temporary file and returns its path.

@@ -15,11 +15,13 @@ use super::format::inventory::Inventory;
 use super::format::io::{LARGE_BYTES, read_at_most, read_text, remove_if_there, sync_dir};
 use super::format::mark::read_mark;
 use super::format::names::{
-    CLEAN_FILE, Kind, LOCK_FILE, POINTS_FILE, is_log_folder, snapshot_path,
+    CLEAN_FILE, KAFKA_CLEAN_FILE, LOCK_FILE, POINTS_FILE, is_log_folder, join, snapshot_path,
 };
 use super::format::replace::replace;
 use super::format::swap::{Compacted, read_compacted, save_compacted};
+use super::format::{state_file, version};
 use super::journal::journal_files;
+use super::legacy;
 use super::tasks::at_most;
 use klamm_config::Durability;
 use klamm_config::quorum::METADATA_FOLDER;
@@ -53,8 +55,8 @@ pub fn kafka_shutdown_epoch(file: &[u8]) -> Option<i64> {
 /// Prepares all directories of a node. `is_compacted` says whether a topic's logs may have gaps.
 ///
 /// # Errors
-/// The directory that failed, and why. `WouldBlock` if another process is using it; then nothing
-/// was changed.
+/// The directory that failed, and why. `WouldBlock` if another process is using it, and
+/// `Unsupported` if it has a newer format; then nothing was changed.
 pub async fn take_over(
     dirs: &[AnyFs],
     metadata_dir: DirId,
@@ -64,6 +66,7 @@ pub async fn take_over(
     let mut locks = Vec::new();
     for (id, fs) in each() {
         locks.push(fs.lock(LOCK_FILE).await.map_err(|error| (id, error))?);
+        version::read(fs).await.map_err(|error| (id, error))?;
     }
     let mut epochs = Vec::new();
     for (id, fs) in each() {
@@ -96,16 +99,18 @@ async fn prepare_dir(
     for folder in metadata.into_iter().chain([String::new()]) {
         remove_checksums(fs, &folder).await?;
     }
-    let shutdown = read_mark(fs).await?;
+    let shutdown = read_mark(fs, KAFKA_CLEAN_FILE).await?;
     let epoch = shutdown.as_deref().and_then(kafka_shutdown_epoch);
     let journal = journal_files(fs).await?;
     // Kafka does not maintain these where there is only a metadata log, so they may be left from an
     // earlier run of klamm.
     let is_outdated = partitions.is_empty() && epoch.is_none();
     let outdated = [
-        (is_outdated && shutdown.is_some()).then_some(CLEAN_FILE),
+        (is_outdated && shutdown.is_some()).then_some(KAFKA_CLEAN_FILE),
         is_outdated.then_some(POINTS_FILE),
+        Some(CLEAN_FILE),
         Some(BOUNDS_FILE),
+        Some(legacy::bounds_file(&fs.list("").await?)),
     ];
     remove_durably(fs, "", outdated.into_iter().flatten().map(str::to_owned).chain(journal))
         .await?;
@@ -130,15 +135,16 @@ async fn prepare_dir(
     Ok((epoch.is_some() || !partitions.is_empty()).then_some(epoch))
 }
 
-/// Removes the checksums and layout files of an earlier run of klamm, which Kafka has not kept up
-/// to date.
+/// Removes the checksums, markers and layout files of an earlier run of klamm, which Kafka has not
+/// kept up to date.
 async fn remove_checksums(fs: &AnyFs, folder: &str) -> io::Result<()> {
     let names = fs.list(folder).await?.into_iter().map(|entry| entry.name);
-    let outdated = names
-        .filter(|name| checksum::subject(name).is_some() || name.ends_with(Kind::Layout.suffix()));
-    let paths: Vec<String> = outdated
-        .map(|name| if folder.is_empty() { name } else { format!("{folder}/{name}") })
-        .collect();
+    let outdated = names.filter(|name| {
+        checksum::subject(name).is_some()
+            || state_file::is_marker(name)
+            || legacy::is_layout_file(name)
+    });
+    let paths: Vec<String> = outdated.map(|name| join(folder, &name)).collect();
     remove_durably(fs, folder, paths).await
 }
 

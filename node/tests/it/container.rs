@@ -147,7 +147,7 @@ fn a_burst_of_signals_is_one_request_to_stop() {
         .into_iter()
         .for_each(|signal| node.signal(signal));
     assert!(
-        node.wait().success() && site.path("data/.kafka_cleanshutdown").is_file(),
+        node.wait().success() && site.path("data/clean-shutdown").is_file(),
         "{}",
         node.output()
     );

@@ -261,6 +261,20 @@ fn nothing_is_taken_over_while_another_process_holds_the_lock() {
 }
 
 #[test]
+fn a_newer_format_version_is_refused_by_name_and_nothing_is_changed() {
+    let site = formatted_with("newer-format", Vec::new());
+    let newer = klamm_store::FORMAT_VERSION + 1;
+    let file = klamm_store::with_header("format-version", format!("{newer}\n").into());
+    site.write("data/format-version", file);
+    let before = contents(&site.path("data"));
+    for command in ["check", "serve", "repair", "prepare-for-kafka"] {
+        let output = site.run(&mut site.command(command)).expect_err(command);
+        assert!(output.contains(&format!("format version {newer}")), "{command}: {output}");
+        assert_eq!(contents(&site.path("data")), before, "{command}");
+    }
+}
+
+#[test]
 fn what_a_start_does_not_replay_is_no_obstacle() {
     let bootstrap = || snapshot(&[feature("future.version", 1)]);
     let formatted_by_kafka =

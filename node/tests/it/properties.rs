@@ -337,7 +337,7 @@ fn sighup_is_a_clean_shutdown_except_under_nohup() {
             "{}",
             node.output()
         );
-        assert!(site.path("data/.kafka_cleanshutdown").is_file());
+        assert!(site.path("data/clean-shutdown").is_file());
     }
 }
 

@@ -2,6 +2,7 @@
 //! records back.
 
 use crate::process::{KLAMM, PLAIN, Site};
+use klamm_store::with_header;
 use rustix::process::Signal;
 use std::fs::{File, read};
 use std::io::Write as _;
@@ -96,10 +97,12 @@ fn a_flipped_byte_costs_one_batch_and_only_after_an_explicit_repair() {
     assert_eq!(read(site.path(&format!("{SEGMENT}.1.corrupt"))).unwrap(), corrupt);
     let epoch = read(site.path("data/broker-epoch")).unwrap();
     assert_eq!(
-        epoch, b"unclean Fsync\n",
+        epoch,
+        with_header("broker-epoch", "unclean Fsync\n".into()),
         "the only controller may have other brokers, so its start must be unclean too"
     );
-    assert_eq!(read(site.path("data/orders-0/incomplete-after-repair")).unwrap(), b"1\n");
+    let marker = "orders-0/incomplete-after-repair";
+    assert_eq!(read(site.path("data").join(marker)).unwrap(), with_header(marker, "1\n".into()));
     let mut node = site.serve();
     let consumed = client.run(Command::new(KLAMM).args([
         "consume",

@@ -10,13 +10,14 @@ use klamm_log::store::StoreOp;
 use klamm_metadata::controller::directory;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, Uuid};
-use klamm_store::MetaProperties;
+use klamm_store::{MetaProperties, VERSION_FILE};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A node must refuse to start if one of these is corrupt in the directory of its metadata log.
-pub(crate) const ESSENTIAL_FILES: [&str; 4] =
-    [ELECTION_FILE, RECOVERY_FLOOR_FILE, "void-logs", MetaProperties::FILE];
+/// A node must refuse to start if one of these is corrupt in the directory of its metadata log, or
+/// if the last names a newer format.
+pub(crate) const ESSENTIAL_FILES: [&str; 5] =
+    [ELECTION_FILE, RECOVERY_FLOOR_FILE, "void-logs", MetaProperties::FILE, VERSION_FILE];
 
 /// Reports that name no log, and the faults that can cause each. No crash can: files are replaced
 /// atomically, and frames are synced in order.

@@ -290,7 +290,9 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::LookupTakenForNone | M::EmptiedExpires | M::LivingDeleted => Profile::Groups,
         M::CorruptionTakenForTorn | M::RecoveringVoterVotes => Profile::Rot,
         M::RecentCorruptionTruncated | M::ReplacedNotKept | M::ReplacedDeletedEarly => Profile::Rot,
-        M::AbortIndexTrusted => Profile::CorruptFiles,
+        M::AbortIndexTrusted | M::StateFileUnverified | M::NewerFormatOpened => {
+            Profile::CorruptFiles
+        }
         M::ProduceTimeoutLate => Profile::Timeouts,
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
@@ -390,6 +392,7 @@ fn nodes_of(mutant: Mutation) -> u32 {
         }
         M::ThrottledFetchHasRecords | M::ReconnectEndsThrottle => 1,
         M::LoneJumpBelieved | M::RestartTrustsJump | M::RetentionIgnoresAppend => 1,
+        M::StateFileUnverified | M::NewerFormatOpened => 1,
         M::UnreachableLeaderStays => 4,
         M::ObserverGetsNoGrace => 5,
         _ => 3,

@@ -74,7 +74,7 @@ const STORE_LAYERS: [&[&str]; 12] = [
     &["format"],
     &["segment"],
     &["directory", "journal"],
-    &["recovery"],
+    &["recovery", "legacy"],
     &["log", "repair", "takeover"],
     &["commit", "compaction"],
     &["operations", "close", "router"],

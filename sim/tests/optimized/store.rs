@@ -17,6 +17,7 @@ mod repair;
 mod restart;
 mod sealing;
 mod takeover;
+mod upgrade;
 
 use full::Full;
 use klamm_log::store::StoreFault;

@@ -1,6 +1,7 @@
 //! The marker of a log from which `klamm repair` has dropped records. It stays until the replica
 //! has led or has been re-replicated.
 
+use crate::files::REPAIR_MARKER_FILE;
 use klamm_protocol::id::Offset;
 
 /// What a repair writes in place of the broker epoch, so that the next start counts as unclean.
@@ -9,7 +10,7 @@ pub const NO_EPOCH: &str = "unclean";
 /// The marker's path within the log directory.
 #[must_use]
 pub fn marker_path(folder: &str) -> String {
-    format!("{folder}/incomplete-after-repair")
+    format!("{folder}/{REPAIR_MARKER_FILE}")
 }
 
 /// The first dropped offset, which the marker holds as a decimal number.

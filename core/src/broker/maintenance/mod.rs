@@ -12,6 +12,7 @@ use super::config::{SmallFiles, period};
 use super::context::{CallOutcome, Context, Deadline, StoreOutcome, TimerKind, Timers};
 use super::replica::ReplicaManager;
 use klamm_config::keys;
+use klamm_log::files::SCRUB_POSITION_FILE;
 use klamm_log::partition::Partition;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::{CallId, Ticket};
@@ -49,7 +50,7 @@ impl LogMaintenance {
     pub(crate) fn new(files: &SmallFiles) -> Self {
         Self {
             scrubber: scrubber::Scrubber::resume(
-                files.get(scrubber::POSITION_FILE).map(|file| &file[..]),
+                files.get(SCRUB_POSITION_FILE).map(|file| &file[..]),
             ),
             ..Self::default()
         }

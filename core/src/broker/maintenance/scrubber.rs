@@ -9,6 +9,7 @@ use crate::broker::config::ms;
 use crate::broker::context::{Context, Phase, StateFile, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
 use klamm_config::keys;
+use klamm_log::files::SCRUB_POSITION_FILE;
 use klamm_log::log::Log;
 use klamm_log::partition::{Partition, Role};
 use klamm_log::store::StoreFault;
@@ -30,9 +31,6 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// For so many intervals in a row, a log that cannot be read keeps its turn. It may be in the
 /// middle of a truncation or a move.
 const RETRIES_MAX: u32 = 10;
-/// In the directory of the metadata log, during a pass that takes more than one interval. A wrong
-/// position only shortens or repeats part of one pass.
-pub(super) const POSITION_FILE: &str = "scrub-position";
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of the scrubber, which reads all logs of a node to find corruption.
@@ -138,7 +136,7 @@ pub(super) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Continues the pass of the previous process, if that has left a [`POSITION_FILE`].
+    /// Continues the pass of the previous process, if that has left a [`SCRUB_POSITION_FILE`].
     pub(super) fn resume(file: Option<&[u8]>) -> Self {
         Self {
             position: file.and_then(Position::decode),
@@ -177,7 +175,7 @@ impl Scrubber {
     }
 
     fn write_position(&mut self, cx: &mut Context) {
-        self.file.write(cx, POSITION_FILE, |_| Some(self.saved?.encode().into()));
+        self.file.write(cx, SCRUB_POSITION_FILE, |_| Some(self.saved?.encode().into()));
     }
 
     pub(super) fn awaits_save(&self, ticket: Ticket) -> bool {

@@ -20,9 +20,8 @@ use std::sync::Mutex;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
-/// The file with the synced range of each log. A release that does not maintain it removes `.tmp`
-/// files at start, so a downgrade leaves no stale bounds.
-pub const BOUNDS_FILE: &str = "durable-bounds.tmp";
+/// The file with the synced range of each log.
+pub const BOUNDS_FILE: &str = "durable-bounds";
 
 static FREE_SLOT: [u8; SLOT_BYTES] = [0; SLOT_BYTES];
 
@@ -66,7 +65,12 @@ struct State {
 impl Bounds {
     /// Reads the directory's file, if there is one.
     pub(crate) async fn read(fs: AnyFs) -> io::Result<Self> {
-        let content = read_at_most(&fs, BOUNDS_FILE, LARGE_BYTES).await?.unwrap_or_default();
+        Self::read_from(fs, BOUNDS_FILE).await
+    }
+
+    /// The same for a file that gets its usual name before the first write.
+    pub(crate) async fn read_from(fs: AnyFs, name: &str) -> io::Result<Self> {
+        let content = read_at_most(&fs, name, LARGE_BYTES).await?.unwrap_or_default();
         let (bounds, slots, free, corrupt) = Default::default();
         let mut state = State {
             file: None,

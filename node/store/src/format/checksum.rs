@@ -1,37 +1,34 @@
-//! Checksums for small files whose formats have no room for one (docs/internals/formats.md).
+//! Checksums for the small files whose formats have no room for one: Kafka's, and the compaction
+//! checkpoint (docs/internals/formats.md).
 //!
-//! The checksum of `NAME` is the name of an empty file, `NAME.CRC.crc.tmp`. It is created before
+//! The checksum of `NAME` is the name of an empty file, `NAME.CRC.crc32c`. It is created before
 //! the new content gets its name, and the old one is removed afterwards, so the directory sync of
-//! the replacement covers both. Releases that do not maintain these files delete them at startup.
+//! the replacement covers both.
 
 use super::io::{read_small, remove_if_there};
-use super::names::parent;
+use super::names::{name_of, parent};
 use super::properties::MetaProperties;
 use klamm_config::quorum::METADATA_FOLDER;
-use klamm_log::files::CATCH_UP_FILE;
-use klamm_log::files::DIR_IDS_FILE;
-use klamm_log::files::STALE_LOGS_FILE;
 use klamm_protocol::{probe, required};
 use klamm_sys::fs::{AnyFs, Entry, Open, is_full};
 use std::io;
 
 /// Files that are rebuilt or ignored if they are corrupt.
-const REPLACEABLE: [&str; 8] = [
-    CATCH_UP_FILE,
+const REPLACEABLE: [&str; 5] = [
     "leader-epoch-checkpoint",
     "compaction-checkpoint",
     "recovery-point-offset-checkpoint",
     "log-start-offset-checkpoint",
     "replication-offset-checkpoint",
-    "broker-epoch",
-    DIR_IDS_FILE,
 ];
 /// Files that are the only source of their content.
-const ESSENTIAL: [&str; 4] =
-    [MetaProperties::FILE, "quorum-state", "recovery-floor", STALE_LOGS_FILE];
-const SUFFIX: &str = ".crc.tmp";
+const ESSENTIAL: [&str; 2] = [MetaProperties::FILE, "quorum-state"];
+pub(crate) const SUFFIX: &str = ".crc32c";
+/// Before format version 12. `meta.properties` keeps it: an earlier release would create that
+/// checksum again before it finds that it cannot start.
+pub(crate) const OLD_SUFFIX: &str = ".crc.tmp";
 /// A Kafka controller can rewrite `quorum-state` without leaving any other trace. It deletes files
-/// with this suffix, as older releases do.
+/// with this suffix.
 const METADATA_SUFFIX: &str = ".crc.deleted";
 
 /// How a file compares with its checksum.
@@ -43,10 +40,6 @@ pub(crate) enum Verdict {
     Corrupt,
 }
 
-fn name_of(path: &str) -> &str {
-    path.rsplit_once('/').map_or(path, |(_, name)| name)
-}
-
 /// Whether the file at `path` gets a checksum.
 pub(crate) fn covers(path: &str) -> bool {
     REPLACEABLE.iter().chain(&ESSENTIAL).any(|name| *name == name_of(path))
@@ -54,20 +47,32 @@ pub(crate) fn covers(path: &str) -> bool {
 
 /// The name or path of the file whose checksum this is; `None` for any other file.
 pub(crate) fn subject(path: &str) -> Option<&str> {
-    Some(path.strip_suffix(SUFFIX).or(path.strip_suffix(METADATA_SUFFIX))?.rsplit_once('.')?.0)
+    Some(split(path)?.0)
 }
 
-fn path_for(path: &str, content: &[u8]) -> String {
+/// The subject of a checksum file, and the checksum in hexadecimal.
+fn split(path: &str) -> Option<(&str, &str)> {
+    let stem = [SUFFIX, OLD_SUFFIX, METADATA_SUFFIX].iter().find_map(|it| path.strip_suffix(it))?;
+    stem.rsplit_once('.').filter(|(_, digits)| digits.len() == 8)
+}
+
+fn digits_for(path: &str, content: &[u8]) -> String {
     // Operators edit the other properties, which startup compares with the configuration.
     let properties = (path == MetaProperties::FILE)
         .then(|| MetaProperties::decode(&String::from_utf8_lossy(content)).ok())
         .flatten();
     let crc =
         crc32c::crc32c(properties.as_ref().map_or(content, |properties| &properties.directory.0));
-    format!(
-        "{path}.{crc:08x}{}",
-        if parent(path) == METADATA_FOLDER { METADATA_SUFFIX } else { SUFFIX }
-    )
+    format!("{crc:08x}")
+}
+
+fn path_for(path: &str, content: &[u8]) -> String {
+    let suffix = match path {
+        MetaProperties::FILE => OLD_SUFFIX,
+        _ if parent(path) == METADATA_FOLDER => METADATA_SUFFIX,
+        _ => SUFFIX,
+    };
+    format!("{path}.{}{suffix}", digits_for(path, content))
 }
 
 /// Checksum files of one folder, by name.
@@ -101,20 +106,16 @@ impl Checksums {
         own.map(|name| format!("{path}{}", &name[name_of(path).len()..])).collect()
     }
 
-    /// The same checksums in hexadecimal, separated by spaces.
-    pub(crate) fn digits_of(&self, path: &str) -> String {
-        self.of(path)
-            .iter()
-            .filter_map(|own| own[path.len()..].split('.').nth(1))
-            .collect::<Vec<_>>()
-            .join(" ")
+    /// The same checksums in hexadecimal.
+    pub(crate) fn digits_of(&self, path: &str) -> Vec<String> {
+        self.of(path).iter().filter_map(|own| Some(split(own)?.1.to_owned())).collect()
     }
 
     pub(crate) fn compare(&self, path: &str, content: &[u8]) -> Verdict {
-        let all = self.of(path);
+        let all = self.digits_of(path);
         if all.is_empty() {
             Verdict::Unchecked
-        } else if required!(FileChecksumIgnored, all.contains(&path_for(path, content))) {
+        } else if required!(FileChecksumIgnored, all.contains(&digits_for(path, content))) {
             Verdict::Valid
         } else {
             Verdict::Corrupt
@@ -137,11 +138,7 @@ impl Checksums {
             Verdict::Valid => self.remove_outdated(fs, path, content).await?,
             Verdict::Unchecked => {}
             Verdict::Corrupt if ESSENTIAL.contains(&name_of(path)) => {
-                return Err(io::Error::other(format!(
-                    "{path} does not match its checksum. Restore the file, or replace the \
-                     directory as after a lost disk. If you changed the file on purpose, delete {}",
-                    self.of(path).join(" and ")
-                )));
+                return Err(self.refusal(path));
             }
             Verdict::Corrupt => {
                 probe!("a checkpoint file was no good");
@@ -151,6 +148,15 @@ impl Checksums {
         Ok(verdict)
     }
 
+    /// The error for an essential file that is corrupt.
+    pub(crate) fn refusal(&self, path: &str) -> io::Error {
+        io::Error::other(format!(
+            "{path} does not match its checksum. Restore the file, or replace the directory as \
+             after a lost disk. If you changed the file on purpose, delete {}",
+            self.of(path).join(" and ")
+        ))
+    }
+
     /// Before a replacement: makes `content` valid too. Returns the earlier checksums.
     pub(crate) async fn add(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<Self> {
         let old = read_small(fs, path).await;
@@ -158,9 +164,8 @@ impl Checksums {
             Self::find(fs, path, old.as_ref().ok().and_then(Option::as_deref)).await?;
         earlier.0.retain(|name| subject(name) == Some(name_of(path)));
         // Unchecked content must stay so until it is replaced: it may be wrong, and the new
-        // checksum alone would make it corrupt. The first catch-up checkpoint gets its checksum
-        // afterwards too: after a crash, the checksum alone would mean that the file was lost.
-        if !earlier.0.is_empty() || (matches!(old, Ok(None)) && path != CATCH_UP_FILE) {
+        // checksum alone would make it corrupt.
+        if !earlier.0.is_empty() || matches!(old, Ok(None)) {
             fs.open(&path_for(path, content), Open::Empty).await?;
         }
         Ok(earlier)
@@ -197,24 +202,5 @@ pub(crate) async fn adopt(fs: &AnyFs, path: &str, content: &[u8]) -> io::Result<
     match fs.open(&path_for(path, content), Open::Empty).await {
         Err(error) if !is_full(&error) => Err(error),
         Ok(_) | Err(_) => Ok(()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use klamm_sys::fs::Disk;
-
-    #[tokio::test]
-    async fn an_interrupted_first_catch_up_checkpoint_does_not_look_lost() {
-        let root = tempfile::tempdir().unwrap();
-        let disk = AnyFs::new(Disk::new(root.path()).unwrap());
-        let earlier = Checksums::add(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
-        assert_eq!(disk.list("").await.unwrap().len(), 0);
-        earlier.commit(&disk, CATCH_UP_FILE, b"0\n").await.unwrap();
-        assert_eq!(
-            Checksums::among(&disk.list("").await.unwrap()).compare(CATCH_UP_FILE, b"0\n"),
-            Verdict::Valid
-        );
     }
 }

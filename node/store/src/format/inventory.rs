@@ -57,7 +57,7 @@ impl Inventory {
                 (Some(base), "log") => drop(inventory.logs.insert(base, len)),
                 (Some(base), "index") => drop(inventory.indexes.insert((base, Kind::Offsets))),
                 (Some(base), "timeindex") => drop(inventory.indexes.insert((base, Kind::Times))),
-                (Some(base), "layout.tmp") => drop(inventory.indexes.insert((base, Kind::Layout))),
+                (Some(base), "layout") => drop(inventory.indexes.insert((base, Kind::Layout))),
                 (Some(base), swap) if swap.ends_with(SWAP) => {
                     let end = swap.strip_suffix(SWAP).and_then(|end| end.parse().ok());
                     inventory.swaps.extend(end.map(|end| (base, Offset(end))));

@@ -13,4 +13,6 @@ pub(super) mod ownership;
 pub(super) mod properties;
 pub(super) mod replace;
 pub(super) mod replaced;
+pub(super) mod state_file;
 pub(super) mod swap;
+pub(super) mod version;

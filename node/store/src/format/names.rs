@@ -3,7 +3,18 @@
 use klamm_protocol::id::Offset;
 
 /// The marker of a clean shutdown.
-pub const CLEAN_FILE: &str = ".kafka_cleanshutdown";
+pub const CLEAN_FILE: &str = "clean-shutdown";
+/// Its name in Kafka, and before format version 12.
+pub const KAFKA_CLEAN_FILE: &str = ".kafka_cleanshutdown";
+/// The name of the bounds file before format version 12.
+pub const OLD_BOUNDS_FILE: &str = "durable-bounds.tmp";
+/// The state file with the directory's format version.
+pub const VERSION_FILE: &str = "format-version";
+pub(crate) const KAFKA_GUARD: &str = "not-for-kafka-or-older-klamm";
+/// Empty folders that stop the programs which do not read [`VERSION_FILE`]. Kafka refuses the
+/// first, which is no partition. Releases before format version 10 read the second as a file
+/// before they change anything, and versions 10 and 11 the third.
+pub(crate) const GUARDS: [&str; 3] = [KAFKA_GUARD, KAFKA_CLEAN_FILE, OLD_BOUNDS_FILE];
 pub(crate) const LOCK_FILE: &str = ".lock";
 pub(crate) const POINTS_FILE: &str = "recovery-point-offset-checkpoint";
 /// In a log's folder.
@@ -44,8 +55,7 @@ impl Kind {
             Self::Log => "log",
             Self::Offsets => "index",
             Self::Times => "timeindex",
-            // Releases that do not maintain it delete it at startup.
-            Self::Layout => "layout.tmp",
+            Self::Layout => "layout",
         }
     }
 
@@ -78,6 +88,16 @@ pub(crate) fn is_log_folder(name: &str) -> bool {
 /// The folder of a path; `""` for the root.
 pub(crate) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+/// The last component of a path.
+pub(crate) fn name_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or(path, |(_, name)| name)
+}
+
+/// The path of a file in a folder, which is `""` for the root.
+pub(crate) fn join(folder: &str, name: &str) -> String {
+    if folder.is_empty() { name.to_owned() } else { format!("{folder}/{name}") }
 }
 
 /// The name of a log's folder while it is created or deleted. Kafka also removes such a folder at

@@ -5,27 +5,20 @@ use super::bounds::BOUNDS_FILE;
 use super::checksum;
 use super::deletion::remove_folder;
 use super::io::{remove_if_there, sync_dir};
-use super::names::{CLEAN_FILE, LOCK_FILE, offset_of};
+use super::names::{CLEAN_FILE, GUARDS, LOCK_FILE, VERSION_FILE, offset_of};
 use super::properties::MetaProperties;
+use super::state_file;
 use klamm_config::quorum::METADATA_FOLDER;
-use klamm_log::files::FILES;
 use klamm_metadata::controller::security::BOOTSTRAP_FILE;
 use klamm_protocol::wire::records::control::FIRST_CHECKPOINT;
 use klamm_sys::fs::{AnyFs, Entry};
 use std::io;
 
-/// Small files of a log directory, besides `FILES` and those that have a checksum.
-const ROOT_FILES: [&str; 7] = [
-    BOOTSTRAP_FILE,
-    BOUNDS_FILE,
-    CLEAN_FILE,
-    LOCK_FILE,
-    "cleaner-offset-checkpoint",
-    "pending-moves",
-    "scrub-position",
-];
+/// Small files of a log directory, besides the state files and those that have a checksum.
+const ROOT_FILES: [&str; 5] =
+    [BOOTSTRAP_FILE, BOUNDS_FILE, CLEAN_FILE, LOCK_FILE, "cleaner-offset-checkpoint"];
 /// The same in the folder of a log.
-const LOG_FILES: [&str; 3] = ["incomplete-after-repair", "partition.metadata", "repaired"];
+const LOG_FILES: [&str; 2] = ["partition.metadata", "repaired"];
 /// What file systems, storage servers and file managers put into a new volume, and what keeps an
 /// empty folder in Git.
 const VOLUME_ENTRIES: [&str; 22] = [
@@ -68,17 +61,26 @@ fn subject(name: &str) -> &str {
     checksum::subject(name).or(name.strip_suffix(".tmp")).unwrap_or(name)
 }
 
-/// Whether this is a small file of a log directory, its checksum or its temporary file.
+/// Whether this is a small file of a log directory, its checksum, marker or temporary file, or a
+/// guard.
 pub(crate) fn is_root_file(name: &str) -> bool {
-    [name, subject(name)]
-        .iter()
-        .any(|name| ROOT_FILES.contains(name) || FILES.contains(name) || checksum::covers(name))
+    let is_own = |name: &str| {
+        ROOT_FILES.contains(&name)
+            || GUARDS.contains(&name)
+            || state_file::is_state_file(name)
+            || checksum::covers(name)
+    };
+    is_own(name) || is_own(subject(name)) || state_file::is_marker(name)
 }
 
 /// The same in the folder of a log, where most files are named after an offset.
 pub(crate) fn is_log_file(name: &str) -> bool {
     let is_named_after_offset = name.split(['.', '-']).next().and_then(offset_of).is_some();
-    is_named_after_offset || LOG_FILES.contains(&subject(name)) || checksum::covers(subject(name))
+    let file = subject(name);
+    is_named_after_offset
+        || LOG_FILES.contains(&file)
+        || state_file::IN_LOG_FOLDERS.contains(&file)
+        || checksum::covers(file)
 }
 
 /// Whether a folder that is named like a partition, as `photos-2024` is, has no file of a log. One
@@ -101,7 +103,8 @@ pub async fn obstacles_to_format(fs: &AnyFs) -> io::Result<Vec<String>> {
         } else {
             !is_dir
                 && name != MetaProperties::FILE
-                && [LOCK_FILE, BOOTSTRAP_FILE, MetaProperties::FILE].contains(&subject(&name))
+                && [LOCK_FILE, BOOTSTRAP_FILE, VERSION_FILE, MetaProperties::FILE]
+                    .contains(&subject(&name))
         };
         if !is_left_over && !is_volume_entry(&name) {
             obstacles.push(name);

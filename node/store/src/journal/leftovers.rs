@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use std::io;
 use tracing::warn;
 
-pub(super) const SUFFIX: &str = ".wal";
+const SUFFIX: &str = ".wal";
 /// Before format version 10.
-pub(super) const OLD_SUFFIX: &str = ".tmp";
+const OLD_SUFFIX: &str = ".tmp";
 pub(super) const PENDING: &str = ".pending.wal";
 pub(super) const UNREAD: &str = ".unread.wal";
 

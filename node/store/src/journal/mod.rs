@@ -6,7 +6,6 @@ pub(super) mod frame;
 mod leftovers;
 mod overlay;
 mod reader;
-mod releases;
 mod replay;
 mod staging;
 
@@ -14,6 +13,5 @@ pub use counters::JournalCounters;
 pub use frame::JOURNAL_FILES;
 pub(crate) use leftovers::{Leftovers, is_journal_file, journal_files};
 pub(crate) use overlay::Overlay;
-pub(crate) use releases::admit_older_releases;
 pub(crate) use replay::{remove, replay};
 pub(crate) use staging::{Staging, StagingLimits};

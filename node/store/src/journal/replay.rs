@@ -4,7 +4,6 @@
 use super::frame::{self, Entry, JOURNAL_FILES};
 use super::leftovers::{Leftovers, PENDING, UNREAD, journal_files, set_aside, unused_name};
 use super::reader::{Reader, Rest, SegmentName, read_all};
-use super::releases;
 use crate::format::bounds::Bounds;
 use crate::format::inventory::Inventory;
 use crate::format::io::{read_at_most, remove_if_there, sync_dir, sync_file};
@@ -40,7 +39,6 @@ enum Found {
 /// Does nothing if there is no journal. If it fails or is interrupted, the journal is still there
 /// for the next attempt.
 pub(crate) async fn replay(fs: &AnyFs, bounds: &Bounds) -> io::Result<Leftovers> {
-    releases::claim(fs).await?;
     let (mut leftovers, mut touched, mut replayed) =
         (Leftovers::default(), SortedMap::new(), SortedMap::new());
     for name in journal_files(fs).await? {

@@ -5,9 +5,10 @@
 use super::{CORRUPT, Damage, Directory, SEGMENT_BYTES_MAX};
 use crate::format::bound::Bound;
 use crate::format::deletion::set_aside;
-use crate::format::io::{read_at_most, read_text, sync_dir};
+use crate::format::io::{read_at_most, sync_dir};
 use crate::format::names::{Kind, offset_of};
 use crate::format::replace::replace;
+use crate::legacy;
 use crate::recovery::salvage::{Skipped, salvage};
 use crate::segment::layout::Layout;
 use bytes::Bytes;
@@ -93,9 +94,9 @@ impl Directory {
     }
 
     async fn recovery_floor(&self) -> io::Result<Option<(LeaderEpoch, Offset)>> {
-        Ok(read_text(&self.fs, RECOVERY_FLOOR_FILE)
+        Ok(legacy::read_state_file(&self.fs, RECOVERY_FLOOR_FILE)
             .await?
-            .and_then(|text| decode_tail(text.as_bytes())))
+            .and_then(|content| decode_tail(&content)))
     }
 
     pub(super) async fn restart_metadata(&self, damage: &Damage) -> io::Result<Vec<String>> {

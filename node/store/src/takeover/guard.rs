@@ -5,7 +5,10 @@
 //! error message quotes the name.
 
 use crate::format::io::{remove_if_there, sync_dir};
+use crate::format::names::LOCK_FILE;
+use crate::legacy;
 use klamm_config::quorum::METADATA_FOLDER;
+use klamm_protocol::id::DirId;
 use klamm_sys::fs::{AnyFs, Open};
 use std::io;
 use std::time::Duration;
@@ -28,10 +31,23 @@ pub async fn keep_kafka_out(dirs: Vec<AnyFs>) {
     }
 }
 
-/// Removes the file from a directory, if it is there.
+/// Gives all directories of a node that has shut down cleanly the format that Kafka and releases
+/// before format version 12 can use, and then removes the file.
 ///
 /// # Errors
-/// Those of the disk.
-pub async fn let_kafka_in(fs: &AnyFs) -> io::Result<()> {
-    remove_if_there(fs, &format!("{METADATA_FOLDER}/{FILE}")).await
+/// The directory that failed, and why.
+pub async fn let_kafka_in(dirs: &[AnyFs]) -> Result<(), (DirId, io::Error)> {
+    let each = || (0..).map(DirId).zip(dirs);
+    let mut locks = Vec::new();
+    for (id, fs) in each() {
+        locks.push(fs.lock(LOCK_FILE).await.map_err(|error| (id, error))?);
+    }
+    for (id, fs) in each() {
+        legacy::revert(fs).await.map_err(|error| (id, error))?;
+    }
+    for (id, fs) in each() {
+        let path = format!("{METADATA_FOLDER}/{FILE}");
+        remove_if_there(fs, &path).await.map_err(|error| (id, error))?;
+    }
+    Ok(())
 }

@@ -244,8 +244,9 @@ impl Fs for Disk {
     }
 
     async fn create_dir(&self, path: &str) -> io::Result<()> {
-        let path = self.path(path);
-        self.from.wait(move || private::folder().create(path)).await
+        let (claim, path, spare) =
+            (Claim::of_folder(path), self.path(path), Arc::clone(&self.spare));
+        self.from.wait(move || spare.retry(claim, || private::folder().create(&path))).await
     }
 
     async fn remove_dir(&self, path: &str) -> io::Result<()> {

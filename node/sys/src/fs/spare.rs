@@ -61,6 +61,13 @@ impl Claim {
             Some(_) => Self::Half,
         }
     }
+
+    /// The claim of a new folder. A log's is `topic-partition`, or at first that with `.ID-delete`.
+    /// The others are the guards that a start needs.
+    pub(super) fn of_folder(path: &str) -> Self {
+        let is_log = path.ends_with("-delete") || path.ends_with(|c: char| c.is_ascii_digit());
+        if is_log { Self::Nothing } else { Self::All }
+    }
 }
 
 /// The spare files of one log directory.

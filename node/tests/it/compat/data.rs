@@ -178,10 +178,10 @@ async fn cleaning_up_temporary_files_deletes_no_record() {
     .await;
 
     let guards =
-        |cluster: &Cluster| cluster.find(". -type d -name journal-*.pending.tmp").lines().count();
+        |cluster: &Cluster| cluster.find(". -type d -name .kafka_cleanshutdown").lines().count();
     assert_eq!(guards(&cluster), 3, "an older release could start without the journal");
     cluster.stop_last();
-    assert_eq!(guards(&cluster), 2);
+    assert_eq!(guards(&cluster), 3, "an older release could misread the state files");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use klamm_log::log::checkpoint::{self, START_OFFSETS_FILE};
 use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
-use klamm_store::BOUNDS_FILE;
+use klamm_store::{BOUNDS_FILE, with_header};
 use std::sync::{Arc, Mutex};
 
 /// The violations of all directories.
@@ -93,7 +93,7 @@ impl Directory {
                 self.files.forget_folder(&path);
             }
             StoreOp::Save { bytes, .. } => {
-                self.files.allow(&path, at, Some(bytes.clone()));
+                self.files.allow(&path, at, Some(with_header(&path, bytes.clone())));
                 let starts = (&*path == START_OFFSETS_FILE)
                     .then(|| checkpoint::decode(&String::from_utf8_lossy(bytes)));
                 for (folder, start) in starts.flatten().unwrap_or_default() {
@@ -118,7 +118,7 @@ impl Directory {
     ) {
         let verdict = match (op, outcome, self.logs.get_mut(&path), before) {
             (StoreOp::Save { bytes, .. }, Ok(Stored::Done), ..) => {
-                self.files.on_saved(image, &path, at, &bytes)
+                self.files.on_saved(image, &path, at, &with_header(&path, bytes))
             }
             (StoreOp::Delete { .. }, Ok(_), None, _)
                 if image.durable_paths(&path).any(|path| image.durable_file(path).is_some()) =>

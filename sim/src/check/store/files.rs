@@ -5,6 +5,7 @@ use crate::world::disk::watch::{Change, Image};
 use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
+use klamm_store::with_header;
 use std::collections::BTreeMap;
 
 /// The store rewrites and removes these when their log changes, so they are checked only when they
@@ -27,14 +28,12 @@ impl Files {
     pub(super) fn recovered(image: Image<'_>, saved: &BTreeMap<String, Bytes>) -> Self {
         let found = saved
             .iter()
+            .map(|(path, content)| (path, with_header(path, content.clone())))
             .filter(|(path, bytes)| !is_derived(path) && holds(image.file(path), Some(bytes)));
         Self(
             found
                 .map(|(path, bytes)| {
-                    (
-                        path.clone(),
-                        Versions { allowed: vec![(0, Some(bytes.clone()))], is_promised: true },
-                    )
+                    (path.clone(), Versions { allowed: vec![(0, Some(bytes))], is_promised: true })
                 })
                 .collect(),
         )

@@ -322,7 +322,7 @@ impl Scenario {
     fn follow_sole_leader(&mut self) -> Outcome {
         self.cluster.stop(INTACT)?;
         for disk in self.cluster.mesh.node(LAGGING).disks() {
-            for path in ["broker-epoch", ".kafka_cleanshutdown"] {
+            for path in ["broker-epoch", klamm_store::CLEAN_FILE] {
                 disk.remove_externally(path);
             }
         }

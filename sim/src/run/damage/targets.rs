@@ -78,7 +78,7 @@ const KINDS: &[(&str, Exists, Format)] = &[
     ("leader-epoch-checkpoint", Exists::InEveryLog, Format::Text),
     ("partition.metadata", Exists::InEveryLog, Format::Text),
     ("compaction-checkpoint", Exists::InCompactedLogs, Format::Text),
-    (".layout.tmp", Exists::InCompactedLogs, Format::Binary),
+    (".layout", Exists::InCompactedLogs, Format::Binary),
     ("log-checksum", Exists::InEveryLog, Format::Name),
     (".txnindex", Exists::InTransactionalLogs, Format::Entries(ABORTED)),
     (".checkpoint", Exists::Always, Format::Binary),
@@ -86,14 +86,16 @@ const KINDS: &[(&str, Exists, Format)] = &[
     ("bootstrap.checkpoint", Exists::Always, Format::Binary),
     ("broker-epoch", Exists::Always, Format::Text),
     ("directory-ids", Exists::Always, Format::Text),
-    ("durable-bounds.tmp", Exists::Always, Format::Binary),
+    (".required", Exists::Always, Format::Binary),
+    ("durable-bounds", Exists::Always, Format::Binary),
+    ("format-version", Exists::Always, Format::Text),
     ("log-start-offset-checkpoint", Exists::Always, Format::Text),
     ("meta.properties", Exists::Always, Format::Text),
     ("node-checksum", Exists::Always, Format::Name),
     ("quorum-state", Exists::Always, Format::Text),
     ("recovery-point-offset-checkpoint", Exists::Always, Format::Text),
     ("replication-offset-checkpoint", Exists::Always, Format::Text),
-    (".kafka_cleanshutdown", Exists::AfterShutdown, Format::Binary),
+    ("clean-shutdown", Exists::AfterShutdown, Format::Binary),
     ("journal", Exists::AfterCrash, Format::Binary),
     ("pending-moves", Exists::DuringMove, Format::Text),
     ("void-logs", Exists::DuringMove, Format::Text),
@@ -115,15 +117,17 @@ const KINDS: &[(&str, Exists, Format)] = &[
 /// Otherwise its name.
 pub(super) fn kind_of(path: &str) -> &str {
     let name = path.rsplit('/').next().unwrap_or(path);
-    if let Some(kind) = [".layout.tmp", ".pending.wal", ".unread.wal", ".replaced.deleted"]
+    if let Some(kind) = [".required", ".pending.wal", ".unread.wal", ".replaced.deleted"]
         .into_iter()
         .find(|kind| name.ends_with(kind))
     {
         return kind;
     }
     match name.rfind('.') {
-        _ if name.ends_with(".crc.tmp") && name != path => "log-checksum",
-        _ if name.ends_with(".crc.tmp") || name.ends_with(".crc.deleted") => "node-checksum",
+        _ if name.ends_with(".crc32c") && name != path => "log-checksum",
+        Some(_) if [".crc32c", ".crc.tmp", ".crc.deleted"].iter().any(|it| name.ends_with(it)) => {
+            "node-checksum"
+        }
         _ if klamm_store::JOURNAL_FILES.contains(&name) => "journal",
         Some(dot) if &name[dot..] == ".tmp" && !is_known(kind_of(&name[..dot])) => name,
         Some(dot) if name.starts_with('0') || [".tmp", ".corrupt"].contains(&&name[dot..]) => {
@@ -234,7 +238,7 @@ impl Target {
             if rng.random_bool(0.4) { likeliest } else { files.choose(rng) }?.clone();
         if self.format == Format::Name {
             let mut renamed = path.clone().into_bytes();
-            renamed[path.rfind(".crc.")? - rng.random_range(1..=8)] ^= 1;
+            renamed[path.rfind(".crc")? - rng.random_range(1..=8)] ^= 1;
             let renamed = String::from_utf8(renamed).ok()?;
             rename(node, disk, &path, &renamed);
             return Some(Flip {

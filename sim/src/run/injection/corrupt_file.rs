@@ -15,7 +15,9 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::rng;
 use klamm_protocol::wire::batch::{Batch, CRC_FROM};
-use klamm_store::{BOUNDS_FILE, MetaProperties, synced_ends};
+use klamm_store::{
+    BOUNDS_FILE, FORMAT_VERSION, MetaProperties, VERSION_FILE, synced_ends, with_header,
+};
 use rand::seq::IteratorRandom as _;
 use std::collections::BTreeMap;
 
@@ -225,10 +227,26 @@ fn corrupt_state_file(disk: &Disk, pick: u64, bounds: &CorruptionLimits) -> bool
     else {
         return false;
     };
+    if path == VERSION_FILE && pick & 8 != 0 {
+        raise_format_version(disk);
+        return true;
+    }
     // `meta.properties` ends with the directory id. A flip elsewhere in it may change nothing.
     let from_end = if path == MetaProperties::FILE { 2 + at % 21 } else { at % *len as usize };
     disk.corrupt_bit(path, *len as usize - 1 - from_end, (pick >> 4) % 3);
     true
+}
+
+/// Makes the directory look as if the next release had used it. The operator undoes that like any
+/// corruption.
+fn raise_format_version(disk: &Disk) {
+    let current = disk.content(VERSION_FILE).expect("the file is listed");
+    let newer = with_header(VERSION_FILE, format!("{}\n", FORMAT_VERSION + 1).into());
+    for (at, (old, new)) in current.iter().zip(&newer).enumerate() {
+        for bit in (0..8).filter(|bit| (old ^ new) & (1 << bit) != 0) {
+            disk.corrupt_bit(VERSION_FILE, at, bit);
+        }
+    }
 }
 
 /// A node has exited with this message. If that names a corrupt state file, the operator restores
@@ -255,7 +273,7 @@ fn suffix_of(what: CorruptFile) -> &'static str {
 /// Related files in which bits flip too.
 fn related(what: CorruptFile) -> &'static [&'static str] {
     match what {
-        CorruptFile::Index => &[".layout.tmp"],
+        CorruptFile::Index => &[".layout"],
         CorruptFile::Epochs => &["compaction-checkpoint"],
         CorruptFile::RecoveryPoints => &[START_OFFSETS_FILE],
         CorruptFile::Producers | CorruptFile::HighWatermarks | CorruptFile::Metadata => &[],

@@ -164,7 +164,8 @@ impl Node {
 
     /// Leaves the files that an older release has.
     fn remove_checksums(&self) {
-        let is_new = |path: &str| path.ends_with(".crc.tmp") || path.ends_with(".layout.tmp");
+        let is_new =
+            |path: &str| [".crc32c", ".crc.tmp", ".layout"].iter().any(|it| path.ends_with(it));
         for (path, _) in self.disk.files().iter().filter(|(path, _)| is_new(path)) {
             self.disk.remove_externally(path);
         }
@@ -399,7 +400,7 @@ fn a_flipped_time_index_is_harmless() {
 
 #[test]
 fn a_flipped_offset_index_or_layout_is_harmless() {
-    assert_flips_are_harmless(SPARSE, false, &[".index", "16.layout.tmp"]);
+    assert_flips_are_harmless(SPARSE, false, &[".index", "16.layout"]);
 }
 
 #[test]
@@ -460,7 +461,7 @@ fn a_flipped_state_file_never_reaches_the_broker() {
         let mut node = Node::empty();
         ["4", "5"].into_iter().for_each(|text| node.save(name, text));
         node.stop(Stop::Kill);
-        node.flip(name, 0, 1);
+        node.flip(name, node.disk.content(name).expect("it is saved").len() - 1, 1);
         assert_eq!(
             node.open().ok().map(|dir| dir.saved.contains_key(name)),
             opens.then_some(false),
@@ -482,9 +483,9 @@ fn a_flipped_or_lost_catch_up_checkpoint_or_directory_id_file_reaches_the_broker
         if is_lost {
             node.disk.remove_externally(name);
         } else {
-            node.flip(name, 4, 1);
+            node.flip(name, node.disk.content(name).expect("it is saved").len() - 10, 1);
         }
-        let checksum = if name == DIR_IDS_FILE {
+        let checksum = if name == DIR_IDS_FILE && !is_lost {
             format!("{:08x}", crc32c::crc32c(b"0\nt-0 unknown\n"))
         } else {
             String::new()

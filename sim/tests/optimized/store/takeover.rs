@@ -16,7 +16,7 @@ use klamm_protocol::wire::records::marker::Marker;
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::takeover::{CLEANER_FILE, take_over};
-use klamm_store::{CLEAN_FILE, Identity, MetaProperties, Options, format, open};
+use klamm_store::{Identity, KAFKA_CLEAN_FILE, MetaProperties, Options, format, open, with_header};
 use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,8 @@ impl KafkaDir {
             if seed.is_multiple_of(3) { END } else { rng.random_range(0..=3) * SEGMENT_OFFSETS };
         if flushed == END {
             dir.snapshot(END);
-            dir.files.insert(CLEAN_FILE.to_owned(), br#"{"version":0,"brokerEpoch":15}"#.to_vec());
+            dir.files
+                .insert(KAFKA_CLEAN_FILE.to_owned(), br#"{"version":0,"brokerEpoch":15}"#.to_vec());
         }
         dir.files.extend(
             dir.indexes
@@ -203,8 +204,9 @@ fn transactions_survive_a_takeover_that_a_crash_interrupts() {
                 slow.block_on(run(disk.clone()));
             }
             assert_eq!(
-                disk.content("broker-epoch").as_deref(),
-                seed.is_multiple_of(3).then_some(&b"15 PageCache\n"[..])
+                disk.content("broker-epoch"),
+                seed.is_multiple_of(3)
+                    .then(|| with_header("broker-epoch", "15 PageCache\n".into()))
             );
             for start in 1..=2 {
                 slow.block_on(kafka.verify(&disk)).unwrap_or_else(|why| {

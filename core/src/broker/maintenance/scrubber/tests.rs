@@ -1,4 +1,4 @@
-use super::{POSITION_FILE, Scrubber};
+use super::{SCRUB_POSITION_FILE, Scrubber};
 use crate::broker::fixture::{
     Fixture, ME, T0, batch, config, found_log, partition, recovered, topic,
 };
@@ -60,7 +60,7 @@ impl Test {
             fault.map_or(Ok(Stored::Loaded(vec![batch(from.0, 0)])), Err),
         );
         while let Some((_, op)) =
-            f.op(|op| matches!(op, StoreOp::Save { name, .. } | StoreOp::Remove { name, .. } if name == POSITION_FILE))
+            f.op(|op| matches!(op, StoreOp::Save { name, .. } | StoreOp::Remove { name, .. } if name == SCRUB_POSITION_FILE))
         {
             *file = if let StoreOp::Save { bytes, .. } = op { bytes } else { Bytes::new() };
             scrubber.on_saved(&mut f.cx, &Ok(Stored::Done));

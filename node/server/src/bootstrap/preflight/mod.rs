@@ -16,7 +16,10 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::Offset;
 use klamm_store::takeover::{CLEANER_FILE, kafka_shutdown_epoch};
-use klamm_store::{BOUNDS_FILE, CLEAN_FILE, MetaProperties, synced_ends};
+use klamm_store::{
+    BOUNDS_FILE, KAFKA_CLEAN_FILE, MetaProperties, OLD_BOUNDS_FILE, VERSION_FILE, newer_format,
+    synced_ends,
+};
 use metadata::Metadata;
 pub use partitions::Partitions;
 use std::fs;
@@ -57,7 +60,7 @@ impl Inspection {
             .unwrap_or_default();
         let has_kafka_file = |dir: &PathBuf| {
             dir.join(CLEANER_FILE).exists()
-                || fs::read(dir.join(CLEAN_FILE))
+                || fs::read(dir.join(KAFKA_CLEAN_FILE))
                     .is_ok_and(|file| kafka_shutdown_epoch(&file).is_some())
         };
         let is_kafkas = log_dirs.iter().any(has_kafka_file)
@@ -94,6 +97,11 @@ impl Inspection {
     /// What cannot be served, one line each.
     #[must_use]
     pub fn refusals(&self) -> Vec<String> {
+        // Nothing else that was read from a newer format can be relied on.
+        let newer: Vec<String> = self.dirs.iter().filter_map(|dir| refusal_of_newer(dir)).collect();
+        if !newer.is_empty() {
+            return newer;
+        }
         let zookeeper = self.dirs.iter().filter(|dir| is_zookeeper_mode(dir));
         let zookeeper = zookeeper.map(|dir| {
             format!(
@@ -148,11 +156,17 @@ impl Inspection {
 /// A Kafka controller leaves no file of its own. It has run if it is the registered one and has
 /// written beyond what klamm last synced.
 fn has_kafka_run(dir: &Path, metadata: &Metadata) -> bool {
-    let synced = fs::read(dir.join(BOUNDS_FILE))
-        .ok()
+    let synced = [OLD_BOUNDS_FILE, BOUNDS_FILE]
+        .iter()
+        .find_map(|name| fs::read(dir.join(name)).ok())
         .and_then(|file| synced_ends(&file).remove(METADATA_FOLDER));
     meta_properties(dir).is_some_and(|meta| metadata.is_registered_by_kafka(meta.owner.node))
         && synced < Some(metadata.end())
+}
+
+fn refusal_of_newer(dir: &Path) -> Option<String> {
+    let why = newer_format(&fs::read(dir.join(VERSION_FILE)).ok()?)?;
+    Some(format!("{}: {why}", dir.display()))
 }
 
 fn meta_properties(dir: &Path) -> Option<MetaProperties> {
