@@ -4,6 +4,7 @@ While it still runs, local retention and DeleteRecords must work, but DeleteReco
 """
 
 import signal
+import subprocess
 import time
 
 import pytest
@@ -13,7 +14,7 @@ import releases
 import tiers
 from cluster import Cluster
 from harness import require, retry
-from tiers import EARLIEST, EARLIEST_LOCAL, TIERED
+from tiers import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED
 
 TOPIC = "events"
 BATCH = 100
@@ -74,4 +75,11 @@ def test_tiered_upgrade(new_cluster, klamm, folder, pytestconfig):
     unmounted.rename(volume)
     produce(cluster)
     releases.check_refuses_newer(cluster, old)
-    print("3 nodes with a tiered topic upgraded; retention and DeleteRecords worked at each step")
+
+    subprocess.run([klamm, "prepare-for-kafka", "--downgrade", cluster.properties(1)], check=True, timeout=60)
+    cluster.program = old
+    cluster.start_brokers(1)
+    produce(cluster)
+    offsets = [tiers.offset(cluster, TOPIC, 0, timestamp) for timestamp in (EARLIEST, LATEST)]
+    require(offsets == [280, 6 * BATCH], f"after the downgrade, the log has the offsets {offsets}")
+    print("3 nodes with a tiered topic upgraded, and one downgraded; retention and DeleteRecords worked at each step")

@@ -6,6 +6,7 @@ use super::format::load;
 use super::serve::{named, world};
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
+use klamm_metadata::controller::Image;
 use klamm_net::config::Config;
 use klamm_net::config::bucket::ENABLE;
 use klamm_server::bootstrap::identity::{self, Found};
@@ -29,6 +30,9 @@ pub(super) struct Prepare {
     /// Set a property, overriding the file
     #[arg(short = 'o', value_name = "KEY=VALUE")]
     options: Vec<String>,
+    /// Prepare for an older release of klamm instead, which can read tiered topics
+    #[arg(long)]
+    downgrade: bool,
     /// Properties file, in the format of Kafka's server.properties
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -42,29 +46,36 @@ impl Prepare {
             println!("Apache Kafka has used these directories last; nothing was changed");
             return Ok(());
         }
-        let remedy = "which Apache Kafka cannot read; copy its records to another topic, then \
-                      delete it or disable its tiering";
-        let tiered: Vec<_> = inspection
-            .image()
-            .tiered_topics()
-            .map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}"))
-            .collect();
-        if !tiered.is_empty() {
-            bail!(Problems(tiered));
-        }
-        if config.given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            bail!(
-                "with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; \
-                 remove that key"
-            );
+        if !self.downgrade {
+            refuse_tiering(&config, inspection.image())?;
         }
         super::descriptors::raise();
         // On one thread, the node gets the request to stop before it does anything else.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.context("cannot start a thread")?.block_on(recover(&config))?;
-        println!("node {} is ready for Apache Kafka", config.node);
+        let successor = if self.downgrade { "an older release" } else { "Apache Kafka" };
+        println!("node {} is ready for {successor}", config.node);
         Ok(())
     }
+}
+
+fn refuse_tiering(config: &Config, image: &Image) -> Result<()> {
+    let remedy = "which Apache Kafka cannot read; copy its records to another topic, then \
+                      delete it or disable its tiering";
+    let tiered: Vec<_> = image
+        .tiered_topics()
+        .map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}"))
+        .collect();
+    if !tiered.is_empty() {
+        bail!(Problems(tiered));
+    }
+    if config.given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        bail!(
+            "with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; \
+                 remove that key"
+        );
+    }
+    Ok(())
 }
 
 async fn recover(config: &Config) -> Result<()> {
