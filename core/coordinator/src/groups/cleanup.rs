@@ -111,6 +111,21 @@ impl Coordinator {
         }
     }
 
+    /// Deletes one group's offsets of deleted topics ahead of their step. An offset without a topic
+    /// id would pass for one of a new topic with the same name.
+    pub(super) fn clean_up_group(&mut self, now: Now, group: &str) {
+        let Ok(at) = self.active_partition(group) else { return };
+        for index in 0..self.shard(at).deleted_topics.len() {
+            let shard = self.shard(at);
+            let topic = &shard.deleted_topics[index];
+            for events in
+                shard.plan_topic_tombstones(group, &topic.name, topic.id).chunks(EVENTS_MAX)
+            {
+                self.write(now, at, events);
+            }
+        }
+    }
+
     /// Deletes as many offsets of the shard's deleted topics as fit into this step.
     pub(super) fn delete_topic_offsets(&mut self, now: Now, at: PartitionIndex) {
         let mut events = Vec::new();

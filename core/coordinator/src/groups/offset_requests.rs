@@ -261,6 +261,7 @@ impl Coordinator {
         let mut groups = Vec::new();
         let mut budget = self.budget(requested.iter().map(|group| &group.group_id));
         for group in requested {
+            self.clean_up_group(now, &group.group_id);
             let found = self.active_partition(&group.group_id);
             needs.extend(found.ok().map(|at| (at, self.shard(at).last_append(&group.group_id))));
             groups.push(match found {

@@ -36,6 +36,7 @@ impl Coordinator {
         let identity =
             Identity { id: body.producer_id, epoch: body.producer_epoch, sequence: Sequence(0) };
         let body = as_offset_commit(body);
+        self.clean_up_group(now, &body.group_id);
         let validated = self
             .active_partition(&body.group_id)
             .and_then(|at| verified.and_then(|()| self.validate_transactional_commit(at, &body)));

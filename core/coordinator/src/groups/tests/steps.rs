@@ -79,6 +79,19 @@ fn the_offsets_of_a_deleted_topic_are_deleted_in_steps() {
 }
 
 #[test]
+fn a_new_topic_does_not_inherit_an_offset_without_a_topic_id() {
+    let mut bench = with_many_groups();
+    bench.catalog.0.insert("t".into(), (Uuid::ZERO, 3));
+    bench.commit("999", 7);
+    bench.coordinator.topic_deleted(bench.now, "t", Uuid([1; 16]));
+    bench.carry_out();
+    bench.catalog.0.insert("t".into(), (Uuid([77; 16]), 3));
+    let left = offsets(&bench);
+    assert_eq!(bench.offset("999"), Ok(-1));
+    assert_eq!(offsets(&bench), left - 1, "its step had not come yet");
+}
+
+#[test]
 fn shards_that_are_read_together_share_the_steps_of_their_load() {
     let mut bench = with_many_groups();
     reload(&mut bench);
