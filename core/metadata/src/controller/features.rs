@@ -74,7 +74,7 @@ pub(crate) const TIERED_START: (&str, i16, i16) = ("klamm.tiered.start", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node takes part in resolving conflicts between the logs
 /// of replicas (docs/internals/adr/0027).
-pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.log.conflicts", 0, 1);
+pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.conflicts", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node serves klamm's own APIs (docs/internals/adr/0038).
 pub const OWN_APIS: (&str, i16, i16) = ("klamm.apis", 0, 1);
