@@ -77,6 +77,7 @@ def test_tiered_upgrade(new_cluster, klamm, folder, pytestconfig):
     releases.check_refuses_newer(cluster, old)
 
     subprocess.run([klamm, "prepare-for-kafka", "--downgrade", cluster.properties(1)], check=True, timeout=60)
+    require(any(cluster.data(1).glob("__cluster_metadata-0/first-run-*.swap")), "the downgrade has let Kafka in")
     cluster.program = old
     cluster.start_brokers(1)
     produce(cluster)

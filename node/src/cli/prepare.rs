@@ -52,7 +52,7 @@ impl Prepare {
         super::descriptors::raise();
         // On one thread, the node gets the request to stop before it does anything else.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.context("cannot start a thread")?.block_on(recover(&config))?;
+        runtime.context("cannot start a thread")?.block_on(recover(&config, self.downgrade))?;
         let successor = if self.downgrade { "an older release" } else { "Apache Kafka" };
         println!("node {} is ready for {successor}", config.node);
         Ok(())
@@ -78,7 +78,7 @@ fn refuse_tiering(config: &Config, image: &Image) -> Result<()> {
     Ok(())
 }
 
-async fn recover(config: &Config) -> Result<()> {
+async fn recover(config: &Config, is_downgrade: bool) -> Result<()> {
     config.log_dirs.iter().try_for_each(|dir| check_moves(dir))?;
     let disks: Vec<_> = config.log_dirs.iter().map(|dir| (dir.clone(), Disk::as_is(dir))).collect();
     let Found::Formatted(Identity { cluster, .. }) =
@@ -97,7 +97,12 @@ async fn recover(config: &Config) -> Result<()> {
         bail!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display());
     }
     let dirs: Vec<_> = config.log_dirs.iter().map(|dir| AnyFs::new(Disk::as_is(dir))).collect();
-    takeover::let_kafka_in(&dirs).await.map_err(|(dir, error)| {
+    let converted = if is_downgrade {
+        takeover::let_older_releases_in(&dirs).await
+    } else {
+        takeover::let_kafka_in(&dirs).await
+    };
+    converted.map_err(|(dir, error)| {
         anyhow!("cannot prepare {}: {error}", config.log_dirs[usize::from(dir.0)].display())
     })
 }

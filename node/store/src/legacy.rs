@@ -44,36 +44,45 @@ enum Direction {
     Revert,
 }
 
-/// Gives a locked directory with this [recorded](version::read) version the current format. Returns
-/// the mark of a clean shutdown that Kafka or an earlier release has left, which it removes.
+/// Gives a locked directory with this [recorded](version::read) version the current format. The mark
+/// of a clean shutdown survives a full disk at any step.
 ///
 /// # Errors
 /// As the disk reports, or an essential file is corrupt.
-pub(crate) async fn upgrade(fs: &AnyFs, recorded: Option<u32>) -> io::Result<Option<Bytes>> {
+pub(crate) async fn upgrade(fs: &AnyFs, recorded: Option<u32>) -> io::Result<()> {
     let is_recorded = recorded == Some(FORMAT_VERSION);
     let root = fs.list("").await?;
     let has_folder = |name: &str| root.iter().any(|entry| entry.is_dir && entry.name == name);
     // Without the guards, as after `klamm format`, any release may have run.
     if is_recorded && GUARDS.into_iter().all(has_folder) && !has_folder(CONVERTING) {
-        return Ok(None);
+        return Ok(());
     }
     let steps = async {
         create_folder(fs, CONVERTING).await?;
-        remove_if_there(fs, CLEAN_FILE).await?;
-        let mark = take_mark(fs, KAFKA_CLEAN_FILE).await?;
-        create_folder(fs, KAFKA_GUARD).await?;
-        create_folder(fs, KAFKA_CLEAN_FILE).await?;
+        if !has_folder(KAFKA_CLEAN_FILE) || !has_folder(OLD_BOUNDS_FILE) {
+            // An earlier release may have run since this mark was written.
+            take_mark(fs, CLEAN_FILE).await?;
+        }
         if bounds_file(&root) == OLD_BOUNDS_FILE {
             fs.rename(OLD_BOUNDS_FILE, BOUNDS_FILE).await?;
         }
         create_folder(fs, OLD_BOUNDS_FILE).await?;
+        if !has_folder(KAFKA_CLEAN_FILE) {
+            // The guard that replaces the mark is created first, so that these steps need no space.
+            create_folder(fs, KAFKA_GUARD).await?;
+            if has_file(&root, KAFKA_CLEAN_FILE) {
+                fs.rename(KAFKA_CLEAN_FILE, CLEAN_FILE).await?;
+            }
+            fs.rename(KAFKA_GUARD, KAFKA_CLEAN_FILE).await?;
+        }
+        create_folder(fs, KAFKA_GUARD).await?;
         sync_dir(fs, "").await?;
         convert_folders(fs, Direction::Upgrade).await?;
         if !is_recorded {
             version::record(fs).await?;
         }
         fs.remove_dir(CONVERTING).await?;
-        sync_dir(fs, "").await.map(|()| mark)
+        sync_dir(fs, "").await
     };
     steps.await.map_err(|error: io::Error| {
         let remedy = if is_full(&error) { "; free some space, and start again" } else { "" };

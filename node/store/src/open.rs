@@ -289,8 +289,8 @@ async fn enter(id: DirId, fs: AnyFs, identity: &Identity) -> Result<Ready, OpenE
     let properties = properties(&fs).await?.ok_or(OpenError::Unformatted)?;
     check(&properties, identity)?;
     verify_properties(&fs, &properties).await.map_err(disk)?;
-    let old_mark = legacy::upgrade(&fs, version).await.map_err(disk)?;
-    let clean = take_mark(&fs, CLEAN_FILE).await.map_err(disk)?.or(old_mark);
+    legacy::upgrade(&fs, version).await.map_err(disk)?;
+    let clean = take_mark(&fs, CLEAN_FILE).await.map_err(disk)?;
     let bounds = Bounds::read(fs.clone()).await.map_err(disk)?;
     let leftovers = journal::replay(&fs, &bounds)
         .await

@@ -7,7 +7,7 @@
 mod aborted;
 mod guard;
 
-pub use guard::{keep_kafka_out, let_kafka_in};
+pub use guard::{keep_kafka_out, let_kafka_in, let_older_releases_in};
 
 use super::format::bounds::BOUNDS_FILE;
 use super::format::checksum;

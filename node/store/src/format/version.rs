@@ -38,8 +38,13 @@ pub(crate) async fn read(fs: &AnyFs) -> io::Result<Option<u32>> {
     if let Some(why) = newer_format(&file) {
         return Err(io::Error::new(io::ErrorKind::Unsupported, why));
     }
-    let version = state_file::load(VERSION_FILE, &file)?.as_deref().and_then(parse);
-    version.map(Some).ok_or_else(|| io::Error::other(format!("{VERSION_FILE} names no version")))
+    let version = state_file::decode(VERSION_FILE, &file).and_then(parse);
+    version.map(Some).ok_or_else(|| {
+        io::Error::other(format!(
+            "{VERSION_FILE} does not match its checksum. Delete it, unless a newer release of klamm \
+             has used this directory"
+        ))
+    })
 }
 
 /// Records that a directory has the current format.

@@ -95,12 +95,11 @@ impl Site {
     async fn upgraded() -> Self {
         let site = Self::old().await;
         start(&site.fs()).await.unwrap();
-        site.write(CLEAN_FILE, "mark");
         site
     }
 }
 
-async fn start(fs: &AnyFs) -> io::Result<Option<Bytes>> {
+async fn start(fs: &AnyFs) -> io::Result<()> {
     upgrade(fs, version::read(fs).await?).await
 }
 
@@ -164,8 +163,9 @@ fn assert_guarded(tree: &Tree) {
 async fn an_upgrade_gives_each_file_its_name_and_header() {
     let site = Site::old().await;
     site.write("journal-0.tmp", "frames");
-    assert_eq!(start(&site.fs()).await.unwrap().unwrap(), "mark");
+    start(&site.fs()).await.unwrap();
     let mut tree = site.tree();
+    assert_eq!(tree.remove(CLEAN_FILE).flatten().unwrap(), b"mark");
     for (path, content, _) in STATE.into_iter().chain([(VERSION_FILE, "12\n", false)]) {
         assert_eq!(tree.remove(path).flatten().unwrap(), with_header(path, content.into()));
     }
@@ -192,7 +192,7 @@ async fn an_upgrade_gives_each_file_its_name_and_header() {
     ];
     assert_eq!(tree.keys().collect::<Vec<_>>(), expected);
     assert_eq!(tree["photos-2024/format-version"].as_deref(), Some(&b"not klamm's"[..]));
-    assert_eq!(start(&Failing::after(0, site.0.path())).await.unwrap(), None, "it is complete");
+    start(&Failing::after(0, site.0.path())).await.expect("it is complete");
 }
 
 #[tokio::test]
@@ -208,8 +208,7 @@ async fn the_broker_gets_the_same_content_before_and_after_an_upgrade() {
 
 #[tokio::test]
 async fn an_upgrade_that_fails_at_any_change_is_completed_by_the_next_start() {
-    let mut complete = Site::upgraded().await.tree();
-    complete.remove(CLEAN_FILE);
+    let complete = Site::upgraded().await.tree();
     // `klamm format` records the version, but does not keep earlier releases out.
     for is_recorded in [false, true] {
         for changes in 0.. {
@@ -219,11 +218,40 @@ async fn an_upgrade_that_fails_at_any_change_is_completed_by_the_next_start() {
             }
             let Err(error) = start(&Failing::after(changes, site.0.path())).await else { break };
             assert!(error.to_string().ends_with("free some space, and start again"), "{error}");
-            assert_guarded(&site.tree());
+            let (interrupted, mut expected) = (site.tree(), complete.clone());
+            assert_guarded(&interrupted);
+            // Between the two renames, an earlier release could start and outdate the mark.
+            if !interrupted.contains_key(KAFKA_CLEAN_FILE) {
+                assert!(interrupted.contains_key(KAFKA_GUARD), "the next step needs no space");
+                expected.remove(CLEAN_FILE);
+            }
             start(&site.fs()).await.unwrap();
-            assert_eq!(site.tree(), complete, "after {changes} changes");
+            assert_eq!(site.tree(), expected, "after {changes} changes");
         }
     }
+}
+
+#[tokio::test]
+async fn a_mark_is_kept_only_while_no_earlier_release_can_have_run() {
+    for (guard, is_clean) in
+        [(KAFKA_GUARD, true), (KAFKA_CLEAN_FILE, false), (OLD_BOUNDS_FILE, false)]
+    {
+        let site = Site::upgraded().await;
+        fs::remove_dir(site.0.path().join(guard)).unwrap();
+        assert_eq!(site.open().await.unwrap().clean.is_some(), is_clean, "without {guard}");
+    }
+}
+
+#[tokio::test]
+async fn a_corrupt_version_file_can_be_deleted() {
+    let site = Site::upgraded().await;
+    site.write(VERSION_FILE, "klamm format-version 1 00000000\n12\n");
+    let why = site.open().await.unwrap_err().to_string();
+    assert!(why.contains("Delete it"), "{why}");
+    site.remove(VERSION_FILE);
+    let found = site.open().await.unwrap();
+    assert!(found.clean.is_some());
+    assert!(STATE.iter().all(|(path, content, _)| found.saved[*path] == *content));
 }
 
 #[tokio::test]

@@ -31,12 +31,12 @@ pub async fn keep_kafka_out(dirs: Vec<AnyFs>) {
     }
 }
 
-/// Gives all directories of a node that has shut down cleanly the format that Kafka and releases
-/// before format version 12 can use, and then removes the file.
+/// Gives all directories of a node that has shut down cleanly the format that releases before format
+/// version 12 can use.
 ///
 /// # Errors
 /// The directory that failed, and why.
-pub async fn let_kafka_in(dirs: &[AnyFs]) -> Result<(), (DirId, io::Error)> {
+pub async fn let_older_releases_in(dirs: &[AnyFs]) -> Result<(), (DirId, io::Error)> {
     let each = || (0..).map(DirId).zip(dirs);
     let mut locks = Vec::new();
     for (id, fs) in each() {
@@ -45,7 +45,16 @@ pub async fn let_kafka_in(dirs: &[AnyFs]) -> Result<(), (DirId, io::Error)> {
     for (id, fs) in each() {
         legacy::revert(fs).await.map_err(|error| (id, error))?;
     }
-    for (id, fs) in each() {
+    Ok(())
+}
+
+/// The same, and then removes the file that stops Kafka.
+///
+/// # Errors
+/// The directory that failed, and why.
+pub async fn let_kafka_in(dirs: &[AnyFs]) -> Result<(), (DirId, io::Error)> {
+    let_older_releases_in(dirs).await?;
+    for (id, fs) in (0..).map(DirId).zip(dirs) {
         let path = format!("{METADATA_FOLDER}/{FILE}");
         remove_if_there(fs, &path).await.map_err(|error| (id, error))?;
     }
