@@ -165,6 +165,12 @@ async fn format_version_10_opens_whole() {
     assert_opens_whole("format-10").await;
 }
 
+/// It records its version, and its state files have headers.
+#[tokio::test(flavor = "multi_thread")]
+async fn format_version_12_opens_whole() {
+    assert_opens_whole("format-12").await;
+}
+
 /// The segments lack the records that are in the journals, as after a power loss.
 #[tokio::test(flavor = "multi_thread")]
 async fn cleaning_up_temporary_files_deletes_no_record() {
