@@ -43,6 +43,9 @@ pub(super) struct BucketState {
     now: u64,
     /// The latest time by which anything may expire.
     wall: Timestamp,
+    /// The time by which a node last expired records. A clock that was set back delays it.
+    node_wall: Timestamp,
+    has_healed: bool,
     folders: SortedMap<(RemoteTopicId, PartitionIndex), Folder>,
     partitions: SortedMap<PartitionId, History>,
     /// The highest offset of any DeleteRecords request.
@@ -197,6 +200,8 @@ impl Oracle {
             uploaded,
             now: 0,
             wall: Timestamp(0),
+            node_wall: Timestamp(0),
+            has_healed: false,
             folders: SortedMap::new(),
             partitions: SortedMap::new(),
             deletions: SortedMap::new(),
@@ -237,9 +242,20 @@ impl Oracle {
         );
     }
 
-    pub(super) fn advance_wall_clock(&mut self, wall: Timestamp) {
+    pub(super) fn heal_bucket(&mut self) {
+        if let Some(tiering) = &mut self.tiering {
+            tiering.bucket.heal();
+            tiering.has_healed = true;
+        }
+    }
+
+    pub(super) fn advance_wall_clock(&mut self, view: View<'_>) {
+        let wall = self.expiry_time(view);
         if let Some(tiering) = &mut self.tiering {
             tiering.wall = tiering.wall.max(wall);
+            if view.is_serving() {
+                tiering.node_wall = view.cluster_time().0;
+            }
         }
     }
 
@@ -339,7 +355,7 @@ impl Oracle {
                     self.violations.push(format!("bucket: {what}"));
                 }
             }
-            // The operator raises the quota if no segment will expire.
+            // The operator raises the quota if no segment will expire soon.
             let will_expire = |((remote, index), folder): (&(RemoteTopicId, _), &Folder)| {
                 let exists = |segment: &RemoteSegment| {
                     objects.get(&PartitionDir::new(*remote, *index).segment(segment.name)).is_some()
@@ -349,9 +365,12 @@ impl Oracle {
                     .partitions
                     .get(&folder.id)
                     .and_then(|it| it.config.as_ref()?.retention_ms);
+                let is_due = |segment: &RemoteSegment| {
+                    !tiering.has_healed || segment.max_timestamp.0 < tiering.node_wall.0 + 60_000
+                };
                 is_live
                     && retention.is_some_and(|ms| ms < 60_000)
-                    && folder.manifest.segments().iter().any(exists)
+                    && folder.manifest.segments().iter().take_while(|it| is_due(it)).any(exists)
                     && !self.may_lose(&self.image, folder.id)
             };
             objects.is_full = objects.is_full && tiering.folders.iter().any(will_expire);

@@ -72,9 +72,7 @@ impl Oracle {
     /// The load and its faults have ended.
     pub(crate) fn end_load(&mut self) {
         self.features.close();
-        if let Some(bucket) = self.bucket() {
-            bucket.heal();
-        }
+        self.heal_bucket();
     }
 
     pub(crate) fn take_features(&mut self) -> Features {

@@ -83,7 +83,7 @@ impl Oracle {
     /// Checks a node's state after an event, for the replicas that may have changed.
     pub fn check_node(&mut self, node: u32, process_id: u64, view: View<'_>) {
         self.track_process(node, process_id, view);
-        self.advance_wall_clock(self.expiry_time(view));
+        self.advance_wall_clock(view);
         self.report(node, self.check_time(view));
         if !self.node_mut(node).has_exited
             && let Some(rules) = &mut self.rules
