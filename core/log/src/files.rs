@@ -29,9 +29,6 @@ pub const PENDING_MOVES_FILE: &str = "pending-moves";
 /// position only shortens or repeats part of one pass.
 pub const SCRUB_POSITION_FILE: &str = "scrub-position";
 
-/// In the folder of a log from which `klamm repair` has dropped records.
-pub const REPAIR_MARKER_FILE: &str = "incomplete-after-repair";
-
 /// The small files that a broker keeps in its log directories, besides those of the metadata log,
 /// [`SCRUB_POSITION_FILE`], [`CATCH_UP_FILE`] and [`PENDING_MOVES_FILE`].
 pub const FILES: [&str; 5] =

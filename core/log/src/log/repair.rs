@@ -1,8 +1,10 @@
 //! The marker of a log from which `klamm repair` has dropped records. It stays until the replica
 //! has led or has been re-replicated.
 
-use crate::files::REPAIR_MARKER_FILE;
 use klamm_protocol::id::Offset;
+
+/// In the folder of a log from which `klamm repair` has dropped records.
+pub const REPAIR_MARKER_FILE: &str = "incomplete-after-repair";
 
 /// What a repair writes in place of the broker epoch, so that the next start counts as unclean.
 pub const NO_EPOCH: &str = "unclean";

@@ -12,9 +12,10 @@ use super::io::read_small;
 use super::names::{VERSION_FILE, name_of};
 use bytes::Bytes;
 use klamm_log::files::{
-    CATCH_UP_FILE, DIR_IDS_FILE, EPOCH_FILE, PENDING_MOVES_FILE, REPAIR_MARKER_FILE,
-    SCRUB_POSITION_FILE, STALE_LOGS_FILE,
+    CATCH_UP_FILE, DIR_IDS_FILE, EPOCH_FILE, PENDING_MOVES_FILE, SCRUB_POSITION_FILE,
+    STALE_LOGS_FILE,
 };
+use klamm_log::log::repair::REPAIR_MARKER_FILE;
 use klamm_protocol::{probe, required};
 use klamm_sys::fs::{AnyFs, Open, is_full};
 use std::io;
