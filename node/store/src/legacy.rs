@@ -50,7 +50,7 @@ enum Direction {
 /// # Errors
 /// As the disk reports, or an essential file is corrupt.
 pub(crate) async fn upgrade(fs: &AnyFs, recorded: Option<u32>) -> io::Result<()> {
-    let is_recorded = recorded == Some(FORMAT_VERSION);
+    let is_recorded = recorded >= Some(FORMAT_VERSION);
     let root = fs.list("").await?;
     let has_folder = |name: &str| root.iter().any(|entry| entry.is_dir && entry.name == name);
     // Without the guards, as after `klamm format`, any release may have run.
