@@ -26,8 +26,8 @@ use klamm_protocol::wire::api::broker_heartbeat::KlammTieredStart;
 use klamm_protocol::wire::batch::Batch;
 use std::ops::Range;
 
-/// Two that the metadata has recorded, and the next one.
-const GENERATIONS_MAX: usize = 3;
+/// Three that the metadata has recorded, and the next one.
+const GENERATIONS_MAX: usize = 4;
 
 /// After this many refused manifests, a leader may delete segments before it has committed that.
 const REFUSALS: u32 = 4;

@@ -311,7 +311,7 @@ impl State {
     }
 
     /// `None` while the cluster could not distinguish it from its own bucket, because it accepts
-    /// the last two generations that it has recorded.
+    /// two of the last three generations that it has recorded.
     fn wrong_bucket(&self, kind: WrongBucket) -> Option<Objects> {
         let (owner, newest) = self.objects.newest_generation()?;
         let mut wrong = match kind {

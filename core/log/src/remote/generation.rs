@@ -10,8 +10,9 @@ use klamm_protocol::{guard, mutant};
 use std::fmt;
 
 const PREFIX: &str = "generation-";
-/// The bucket keeps this many, so that it can lose one.
-const KEPT: usize = 2;
+/// The bucket keeps this many, and two identify it. So it can lose one, and another bucket can get
+/// one from a second writer whose request was in flight during a swap.
+const KEPT: usize = 3;
 
 /// An empty object in the cluster's folder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,7 +121,7 @@ impl Generations {
         let has_foreign = found().any(|it| it.number >= oldest && !self.is_own(it));
         // The announced one may have been written to a bucket that was swapped in just before.
         let is_identified = if self.has_written() {
-            found().any(|it| self.written.contains(&it))
+            found().filter(|it| self.written.contains(it)).count() >= self.written.len().div_ceil(2)
         } else {
             names.iter().any(|name| name == "catalog")
         };
@@ -173,13 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_the_clusters_own_only_with_a_recent_generation_and_no_unknown_one() {
+    fn a_folder_is_the_clusters_own_only_with_two_recent_generations_and_no_unknown_one() {
         let record = Generations::first(11, true).advanced(12).advanced(13).advanced(14);
         assert_eq!(Generations::parse(&record.to_string()).as_ref(), Some(&record));
         for (found, expected) in [
             (&[(2, 12), (3, 13)][..], Ownership::Own),
             (&[(1, 11), (3, 13), (4, 14)], Ownership::Own),
-            (&[(2, 12)], Ownership::Own),
+            (&[(1, 11), (2, 12)], Ownership::Own),
+            (&[(3, 13)], Ownership::Missing),
+            (&[(3, 13), (4, 14)], Ownership::Missing),
             (&[(1, 11)], Ownership::Missing),
             (&[(1, 11), (4, 14)], Ownership::Missing),
             (&[], Ownership::Missing),
