@@ -208,6 +208,7 @@ fn count_files(dir: &Path, part: &str) -> usize {
 #[test]
 fn clients_read_one_log_by_offset_and_by_time_also_after_a_crash() {
     let mut tiered = Tiered::start("tiered-read");
+    tiered.until("the manifest is loaded", || tiered.offset(LAST_TIERED).is_some());
     assert_eq!(tiered.offset(LAST_TIERED), Some(-1));
     tiered.produce(0..100);
     tiered.await_only_remote(100);

@@ -5,7 +5,9 @@ use super::{EARLIEST, EARLIEST_LOCAL, Tiered};
 use rustix::process::Signal;
 
 impl Tiered {
-    fn move_bucket(&self, from: &str, to: &str) {
+    /// Like a mount, it hides the folder that a write in flight may have created at `to`.
+    pub(super) fn move_bucket(&self, from: &str, to: &str) {
+        drop(std::fs::remove_dir_all(self.site.path(to)));
         std::fs::rename(self.site.path(from), self.site.path(to)).expect("the test has set it up");
     }
 }

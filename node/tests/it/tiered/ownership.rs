@@ -300,7 +300,7 @@ fn a_trim_in_the_bucket_of_a_copy_deletes_nothing_in_the_original() {
     std::fs::rename(site.join("bucket"), site.join("volume")).unwrap();
     original.produce(20..40);
     original.until("an upload fails", || original.metric("klamm_remote_failing_partitions") == 1);
-    std::fs::rename(site.join("copy"), site.join("bucket")).unwrap();
+    original.move_bucket("copy", "bucket");
     for _ in 0..2 {
         original.await_problem("another copy of this cluster");
         assert_eq!(
