@@ -260,7 +260,7 @@ impl Oracle {
     }
 
     /// The log start offset that the metadata has for the partition's current folder.
-    fn recorded_start(&self, id: PartitionId) -> Offset {
+    pub(super) fn recorded_start(&self, id: PartitionId) -> Offset {
         self.image.tiered_start(id).map_or(Offset::ZERO, |start| start.offset)
     }
 

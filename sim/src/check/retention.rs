@@ -106,7 +106,9 @@ impl Oracle {
             .image()
             .remote_id(&partition.topic)
             .is_some_and(|it| Some(it) != self.image.remote_id(&partition.topic));
-        if start <= requested || start <= self.uploaded(id) || is_outdated {
+        // An earlier leader may have asked for it. `check_recorded_start` has judged that.
+        let is_recorded = start <= self.recorded_start(id);
+        if start <= requested || start <= self.uploaded(id) || is_recorded || is_outdated {
             return Ok(());
         }
         if &*partition.topic == SHARE_STATE {
