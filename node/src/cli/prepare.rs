@@ -61,7 +61,7 @@ impl Prepare {
 
 fn refuse_tiering(config: &Config, image: &Image) -> Result<()> {
     let remedy = "which Apache Kafka cannot read; copy its records to another topic, then \
-                      delete it or disable its tiering";
+                  delete it or disable its tiering";
     let tiered: Vec<_> = image
         .tiered_topics()
         .map(|(name, _)| format!("topic {name} uses tiered storage, {remedy}"))
@@ -72,7 +72,7 @@ fn refuse_tiering(config: &Config, image: &Image) -> Result<()> {
     if config.given.get(ENABLE).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         bail!(
             "with `{ENABLE}=true`, Apache Kafka does not start without a storage plugin; \
-                 remove that key"
+             remove that key"
         );
     }
     Ok(())
