@@ -216,6 +216,8 @@ impl ReplicaManager {
             self.remove_repair_marker(cx, id);
         }
         match (operation, outcome) {
+            // Its directory failed meanwhile.
+            (_, Ok(_)) if *self.states.get(id) == LogState::Unavailable => {}
             (LogOperation::Create, Ok(_)) => self.on_opened(cx, image, id, Recovered::empty()),
             // A full disk refused the truncation, and the log had to be reopened first.
             (LogOperation::Truncate { to }, Ok(Stored::Reopened(found))) if found.end > to => {

@@ -187,6 +187,15 @@ fn a_failed_directory_takes_its_replicas_offline_and_halts_the_node_if_it_has_th
 }
 
 #[test]
+fn a_log_that_is_created_after_its_directory_has_failed_stays_offline() {
+    let mut f = Fixture::new(config_with_dirs(2, &[]), RecoveredNode::default()).running();
+    f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
+    f.replicas.on_directory_failed(&mut f.cx, &f.image, DirId(0), "I/O error");
+    f.complete(is_create, Ok(Stored::Done));
+    assert_eq!(state(&f), LogState::Unavailable);
+}
+
+#[test]
 fn an_illegal_transition_panics() {
     let mut f = follower();
     f.replicas.close_log(&f.cx, T0, Event::LoseLog("corrupt".to_owned()));
