@@ -16,15 +16,6 @@ const RETENTION_CHECK_MIN: Duration = Duration::from_millis(100);
 /// The maximum number of records per append in bulk deletions.
 const EVENTS_MAX: usize = 1000;
 
-/// A topic with the same name may have been created since and have offsets, so it has its id too.
-#[derive(Clone, Debug)]
-pub(super) struct DeletedTopic {
-    name: String,
-    id: Uuid,
-    /// The last group whose offsets are deleted.
-    last_group: Option<String>,
-}
-
 /// What has expired in one step.
 #[derive(Default)]
 struct Expired {
@@ -95,8 +86,7 @@ impl Coordinator {
             if !is_loading && shard.next_group_of(topic, None).is_none() {
                 continue;
             }
-            let deleted = DeletedTopic { name: topic.to_owned(), id, last_group: None };
-            shard.deleted_topics.push_back(deleted);
+            shard.deleted_topics.insert((topic.to_owned(), id), None);
             if !is_loading {
                 self.clean_up_topics(now, at);
             }
@@ -115,12 +105,9 @@ impl Coordinator {
     /// id would pass for one of a new topic with the same name.
     pub(super) fn clean_up_group(&mut self, now: Now, group: &str) {
         let Ok(at) = self.active_partition(group) else { return };
-        for index in 0..self.shard(at).deleted_topics.len() {
-            let shard = self.shard(at);
-            let topic = &shard.deleted_topics[index];
-            for events in
-                shard.plan_topic_tombstones(group, &topic.name, topic.id).chunks(EVENTS_MAX)
-            {
+        for (topic, id) in self.shard(at).deleted_topics_of(group) {
+            let events = self.shard(at).plan_topic_tombstones(group, &topic, id);
+            for events in events.chunks(EVENTS_MAX) {
                 self.write(now, at, events);
             }
         }
@@ -130,14 +117,13 @@ impl Coordinator {
     pub(super) fn delete_topic_offsets(&mut self, now: Now, at: PartitionIndex) {
         let mut events = Vec::new();
         while self.runtime.may_work()
-            && let Some(mut topic) = self.shard_mut(at).deleted_topics.pop_front()
+            && let Some(((topic, id), last)) = self.shard_mut(at).deleted_topics.pop_first()
         {
             let shard = self.shard_mut(at);
             let before = events.len();
-            if let Some(group) = shard.next_group_of(&topic.name, topic.last_group.as_deref()) {
-                events.extend(shard.plan_topic_tombstones(group, &topic.name, topic.id));
-                topic.last_group = Some(group.clone());
-                shard.deleted_topics.push_front(topic);
+            if let Some(group) = shard.next_group_of(&topic, last.as_deref()).cloned() {
+                events.extend(shard.plan_topic_tombstones(&group, &topic, id));
+                shard.deleted_topics.insert((topic, id), Some(group));
             }
             self.runtime.add_work(now, 1 + events.len() - before);
         }

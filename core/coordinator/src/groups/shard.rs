@@ -1,7 +1,6 @@
 //! The groups of one partition of `__consumer_offsets`: replays records, and tracks the latest
 //! append of each group. Requests are handled elsewhere.
 
-use super::cleanup::DeletedTopic;
 use super::consumer::{self, Change};
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, Snapshot};
@@ -12,7 +11,7 @@ use super::streams::{self, StreamsChange};
 use super::topic_index::TopicIndex;
 use crate::runtime::steps::after;
 use crate::runtime::{CoordinatorShard, Mark};
-use klamm_protocol::collections::SortedMap;
+use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
@@ -20,7 +19,6 @@ use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::batch::BatchHeader;
 use klamm_protocol::wire::record::Payload;
 use klamm_protocol::wire::records::marker::Marker;
-use std::collections::VecDeque;
 
 /// The state that one partition's records rebuild.
 #[derive(Clone, Debug, Default)]
@@ -33,8 +31,9 @@ pub struct Shard {
     /// The latest append that deleted a group.
     pub(super) last_deletion: Mark,
     pub(super) pending: PendingOffsets,
-    /// The topics whose offsets are yet to be deleted.
-    pub(super) deleted_topics: VecDeque<DeletedTopic>,
+    /// The topics whose offsets are yet to be deleted, each with the last group that is done. The
+    /// id tells a topic from a later one with the same name.
+    pub(super) deleted_topics: SortedMap<(String, Uuid), Option<String>>,
 }
 
 impl CoordinatorShard for Shard {
@@ -129,6 +128,21 @@ impl Shard {
             value: None,
         };
         is_deleted.into_iter().filter(|(_, is_deleted)| *is_deleted).map(tombstone).collect()
+    }
+
+    /// Those of `deleted_topics` for whose names a group has offsets.
+    pub(super) fn deleted_topics_of(&self, group: &str) -> SortedSet<(String, Uuid)> {
+        let mut found = SortedSet::new();
+        if self.deleted_topics.is_empty() {
+            return found;
+        }
+        let committed = self.groups.get(group).into_iter().flat_map(|entry| entry.offsets.iter());
+        let pending = self.pending.of_group(group).map(|(topic, _)| topic);
+        for topic in committed.map(|(topic, _)| topic).chain(pending) {
+            let later = self.deleted_topics.range((topic.to_owned(), Uuid::ZERO)..);
+            found.extend(later.map(|(key, _)| key).take_while(|(name, _)| name == topic).cloned());
+        }
+        found
     }
 
     /// Replays the planned events of the append `mark`.
