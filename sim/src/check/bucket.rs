@@ -43,9 +43,10 @@ pub(super) struct BucketState {
     now: u64,
     /// The latest time by which anything may expire.
     wall: Timestamp,
-    /// The time by which a node last expired records. A clock that was set back delays it.
+    /// The time by which a node last expired records.
     node_wall: Timestamp,
-    has_healed: bool,
+    /// The faults are over, but one of them may have left a clock set back.
+    is_expiry_delayed: bool,
     folders: SortedMap<(RemoteTopicId, PartitionIndex), Folder>,
     partitions: SortedMap<PartitionId, History>,
     /// The highest offset of any DeleteRecords request.
@@ -201,7 +202,7 @@ impl Oracle {
             now: 0,
             wall: Timestamp(0),
             node_wall: Timestamp(0),
-            has_healed: false,
+            is_expiry_delayed: false,
             folders: SortedMap::new(),
             partitions: SortedMap::new(),
             deletions: SortedMap::new(),
@@ -243,9 +244,10 @@ impl Oracle {
     }
 
     pub(super) fn heal_bucket(&mut self) {
+        let may_expiry_lag = self.may_expiry_lag();
         if let Some(tiering) = &mut self.tiering {
             tiering.bucket.heal();
-            tiering.has_healed = true;
+            tiering.is_expiry_delayed = may_expiry_lag;
         }
     }
 
@@ -366,7 +368,8 @@ impl Oracle {
                     .get(&folder.id)
                     .and_then(|it| it.config.as_ref()?.retention_ms);
                 let is_due = |segment: &RemoteSegment| {
-                    !tiering.has_healed || segment.max_timestamp.0 < tiering.node_wall.0 + 60_000
+                    !tiering.is_expiry_delayed
+                        || segment.max_timestamp.0 < tiering.node_wall.0 + 60_000
                 };
                 is_live
                     && retention.is_some_and(|ms| ms < 60_000)

@@ -79,6 +79,11 @@ impl Oracle {
         })
     }
 
+    /// Whether the plan sets a clock so far off that expiry may be held back for minutes.
+    pub(super) fn may_expiry_lag(&self) -> bool {
+        self.time.as_ref().is_some_and(|time| time.stamp_lag_ms > 0)
+    }
+
     pub(super) fn check_time(&self, view: View<'_>) -> Verdict {
         let Some(time) = &self.time else { return Ok(()) };
         if !view.is_serving() {
