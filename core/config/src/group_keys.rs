@@ -14,6 +14,11 @@ table! {
     /// group.
     CONSUMER_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1);
         inherits &[keys::GROUP_CONSUMER_SESSION_TIMEOUT_MS.key],
+    /// Whether the dead letters of a share group have the key, value and headers of their records.
+    ERRORS_DEADLETTERQUEUE_COPY_RECORD_ENABLE: Boolean = false,
+    /// The topic that gets a dead letter for each record that a share group rejects, or that
+    /// reaches the delivery limit.
+    ERRORS_DEADLETTERQUEUE_TOPIC_NAME: String = "",
     /// Where a share group starts in a new partition: `latest`, `earliest`, or `by_duration:` and
     /// an ISO 8601 duration such as `PT1H`.
     SHARE_AUTO_OFFSET_RESET: String = "latest",

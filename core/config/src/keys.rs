@@ -96,6 +96,10 @@ table! {
     /// Whether topics may be deleted.
     DELETE_TOPIC_ENABLE: Boolean = true,
     EARLY_START_LISTENERS: String; class Ignored,
+    /// Whether the broker creates a share group's dead-letter topic if it does not exist.
+    ERRORS_DEADLETTERQUEUE_AUTO_CREATE_TOPICS_ENABLE: Boolean = false; is_dynamic true,
+    /// What the name of a dead-letter topic must start with.
+    ERRORS_DEADLETTERQUEUE_TOPIC_NAME_PREFIX: String = "dlq."; is_dynamic true,
     /// The maximum bytes returned by one fetch.
     FETCH_MAX_BYTES: Int = 57_671_680; valid AtLeast(1024),
     FETCH_PURGATORY_PURGE_INTERVAL_REQUESTS: String = "1000"; class Ignored,

@@ -11,6 +11,18 @@ pub const GROUP_ID_MAX: usize = 1000;
 pub const MEMBER_ID_MAX: usize = 36;
 
 const RESET: &str = group_keys::SHARE_AUTO_OFFSET_RESET.name;
+const DEAD_LETTER_TOPIC: &str = group_keys::ERRORS_DEADLETTERQUEUE_TOPIC_NAME.name;
+
+/// The dead-letter topic of a group with the configs `own`.
+pub fn dead_letter_topic(own: &Properties) -> Option<&str> {
+    own.get(DEAD_LETTER_TOPIC).map(|name| name.trim()).filter(|name| !name.is_empty())
+}
+
+/// Whether its dead letters have copies of their records.
+pub fn copies_records(own: &Properties) -> bool {
+    let key = group_keys::ERRORS_DEADLETTERQUEUE_COPY_RECORD_ENABLE;
+    key.read(own.get(key.name).map(String::as_str))
+}
 
 /// Where a share group starts in a partition for which it has no start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +54,9 @@ pub struct ShareSettings {
     pub is_read_committed: bool,
     /// `share.renew.acknowledge.enable`
     pub may_renew: bool,
+    /// Whether a record that fails gets a dead letter. It depends on `share.version` too, so the
+    /// partition's leader sets it.
+    pub has_dead_letters: bool,
 }
 
 /// A broker's settings for share groups.
@@ -129,6 +144,7 @@ impl ShareConfig {
                 .unwrap_or(OffsetReset::Latest),
             is_read_committed: is(group_keys::SHARE_ISOLATION_LEVEL.name, "read_committed"),
             may_renew: !is(group_keys::SHARE_RENEW_ACKNOWLEDGE_ENABLE.name, "false"),
+            has_dead_letters: false,
         }
     }
 
@@ -148,6 +164,9 @@ impl ShareConfig {
             let expected = "The value must be either 'earliest', 'latest' or of the format \
                             'by_duration:<PnDTnHnMn.nS.>'.";
             return Err(format!("Invalid value {text} for configuration {RESET}: {expected}"));
+        }
+        if dead_letter_topic(own).is_some_and(|name| name.starts_with("__")) {
+            return Err(format!("{DEAD_LETTER_TOPIC}: DLQ topic name must not start with '__'"));
         }
         self.session_ms.validate_above(self.heartbeat_ms, own)
     }

@@ -149,6 +149,8 @@ pub struct TopicConfig {
     pub zstd_level: i32,
     /// How long tombstones stay, in ms.
     pub delete_retention_ms: i64,
+    /// Whether share groups may write dead letters to it.
+    pub takes_dead_letters: bool,
     /// How long a deleted file stays before it is unlinked, in ms.
     pub file_delete_delay_ms: i64,
     /// The followers whose fetches are throttled.
@@ -217,6 +219,7 @@ impl TopicConfig {
             lz4_level: int(topic_keys::COMPRESSION_LZ4_LEVEL),
             zstd_level: int(topic_keys::COMPRESSION_ZSTD_LEVEL),
             delete_retention_ms: long(topic_keys::DELETE_RETENTION_MS),
+            takes_dead_letters: flag(topic_keys::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE),
             file_delete_delay_ms: long(topic_keys::FILE_DELETE_DELAY_MS),
             throttled_followers: throttled(topic_keys::FOLLOWER_REPLICATION_THROTTLED_REPLICAS),
             throttled_leaders: throttled(topic_keys::LEADER_REPLICATION_THROTTLED_REPLICAS),

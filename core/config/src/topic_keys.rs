@@ -28,6 +28,8 @@ table! {
     /// How long tombstones are retained in a compacted topic.
     DELETE_RETENTION_MS: Long = 86_400_000; valid AtLeast(0);
         inherits &[keys::LOG_CLEANER_DELETE_RETENTION_MS.key],
+    /// Whether share groups may write their dead letters to this topic.
+    ERRORS_DEADLETTERQUEUE_GROUP_ENABLE: Boolean = false,
     /// Has no effect on a topic: the broker's `log.segment.delete.delay.ms` applies.
     FILE_DELETE_DELAY_MS: Long = 60_000; valid AtLeast(0);
         inherits &[keys::LOG_SEGMENT_DELETE_DELAY_MS.key],

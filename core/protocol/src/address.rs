@@ -75,6 +75,8 @@ pub enum Lane {
     /// Requests forwarded for clients to the controller. To another broker: transaction markers,
     /// and the state of share partitions.
     Forward,
+    /// The dead letters of share groups, which wait for replication.
+    DeadLetters,
 }
 
 /// Why a request to another node got no response.

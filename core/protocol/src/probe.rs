@@ -666,6 +666,10 @@ mutants! {
     ShareWriteUnread = "share-write-unread",
     /// A share fetch also acquires the locked records among the available ones.
     ShareLockIgnored = "share-lock-ignored",
+    /// A record is archived although its dead letter could not be written, as in Kafka.
+    ShareArchivesUnwritten = "share-archives-unwritten",
+    /// A share partition that is loaded takes the records that were archiving for archived.
+    ShareLoadForgetsArchiving = "share-load-forgets-archiving",
     /// A streams group's assignor gives a process the standby of a task that it has already.
     StreamsStandbyBesideActive = "streams-standby-beside-active",
     /// A member of a streams group gets a task that another member of its process has not released.

@@ -6,7 +6,8 @@ use super::api::connections::QueuedRequest;
 use super::api::share::Components;
 use super::context::{CallOutcome, Deadline, LOCAL, Phase, StoreOutcome};
 use super::dir_health::DirHealthMonitor;
-use super::io::{Fetched, Unreachable};
+use super::io::{Fetched, Unreachable, batches_of};
+use super::record_check::ProduceBatches;
 use klamm_log::remote::RemoteOutcome;
 use klamm_log::store::StoreFault;
 use klamm_protocol::RequestHeader;
@@ -91,6 +92,11 @@ impl Broker {
         let has_pruned = self.drain(|Self { cx, metadata, replicas, share_state, .. }| {
             share_state.prune_next(cx, metadata.image(), replicas)
         });
+        let has_created = self.drain(|Self { cx, metadata, replicas, api, .. }| {
+            let Some(name) = api.share.poll_missing_topic() else { return false };
+            api.auto_create.create_dead_letter_topic(cx, metadata, replicas, &name);
+            true
+        });
         let needs_topic = self.persister.take_needs_topic();
         if needs_topic {
             self.api.auto_create.create(
@@ -104,6 +110,7 @@ impl Broker {
         self.drain(|Self { cx, metadata, persister, .. }| persister.send_next(cx, metadata.image()))
             | has_resumed
             | has_pruned
+            | has_created
             | needs_topic
     }
 
@@ -213,9 +220,10 @@ impl Broker {
                 correlation: CorrelationId(0),
                 client_id: None,
             };
+            let batches = ProduceBatches::checked(batches_of(&body)).submitted;
             self.handle_request(
                 Token { conn: LOCAL, seq: call.0 },
-                QueuedRequest::new(&self.cx, header, body, Vec::new()),
+                QueuedRequest::new(&self.cx, header, body, batches),
             );
         } else if let Some((call, body)) = self.cx.poll_local_response() {
             self.on_response(call, Ok(body), Vec::new());
@@ -272,6 +280,9 @@ impl Broker {
             self.markers.on_response(cx, call, outcome);
         } else if self.persister.awaits_call(call) {
             self.persister.on_response(cx, metadata.image(), call, outcome);
+        } else if api.share.awaits_call(call) {
+            let with = &mut Components { cx, metadata, replicas, persister: &mut self.persister };
+            api.share.on_response(with, call, outcome);
         } else if api.verifier.awaits_call(call) {
             api.verifier.on_response(cx, &mut api.connections, call, outcome);
         } else if api.forwarder.awaits_call(call) {

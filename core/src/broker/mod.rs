@@ -55,8 +55,8 @@ pub use effect::{Effect, SecurityEvent, is_for_controller};
 pub use input::{Input, Report, batches_of, fetched_of};
 pub use maintenance::ScrubGauges;
 pub use metrics::{
-    ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, TieringGauges,
-    TransactionGauges, UsageCounter,
+    ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges, ShareGauges,
+    TieringGauges, TransactionGauges, UsageCounter,
 };
 pub use record_check::{ProduceBatches, RecordCheck};
 pub use replica::Traffic;

@@ -230,7 +230,7 @@ impl Broker {
                 let with =
                     &mut Components { cx, metadata, replicas, persister: &mut self.persister };
                 let groups = self.groups.coordinator();
-                api.share_offsets.handle(with, groups, (token, restricted), body);
+                api.share_offsets.handle(with, (groups, &api.share), (token, restricted), body);
             }
             Request::InitializeShareGroupState(_)
             | Request::ReadShareGroupState(_)

@@ -4,6 +4,7 @@ mod admin;
 mod bench;
 mod clocks;
 mod cluster;
+mod dead_letters;
 mod disk_space;
 mod frames;
 mod gauges;

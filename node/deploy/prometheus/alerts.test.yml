@@ -64,6 +64,22 @@ tests:
               summary: a has the alert log_conflict, and holds back an action that could destroy or expose data.
               description: Run klamm cluster health, which prints the cause and what to do.
 
+  - name: KlammShareRecordsDiscarded
+    interval: 1m
+    input_series:
+      - { series: 'klamm_share_records_total{job="klamm",instance="a",consumer_group="g",outcome="discarded"}', values: 0x20 3x50 }
+      - { series: 'klamm_share_records_total{job="klamm",instance="a",consumer_group="g",outcome="accepted"}', values: 0+5x70 }
+    alert_rule_test:
+      - { alertname: KlammShareRecordsDiscarded, eval_time: 20m }
+      - alertname: KlammShareRecordsDiscarded
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: klamm, instance: a, consumer_group: g, outcome: discarded }
+            exp_annotations:
+              summary: Share group g gives up records without dead letters on a.
+              description: Fix its consumers, and set errors.deadletterqueue.topic.name for the group.
+      - { alertname: KlammShareRecordsDiscarded, eval_time: 40m }
+
   - name: KlammLogDirectoryOffline
     interval: 1m
     input_series:

@@ -234,6 +234,17 @@ groups:
           summary: "{{ $labels.instance }} has the alert {{ $labels.alert }}, and holds back an action that could destroy or expose data."
           description: Run klamm cluster health, which prints the cause and what to do.
 
+      - alert: KlammShareRecordsDiscarded
+        # The second part covers a series that starts above zero.
+        expr: >-
+          increase(klamm_share_records_total{job="klamm", outcome="discarded"}[15m]) > 0
+          or (klamm_share_records_total{job="klamm", outcome="discarded"} > 0
+          unless klamm_share_records_total{job="klamm", outcome="discarded"} offset 15m)
+        labels: { severity: warning }
+        annotations:
+          summary: Share group {{ $labels.consumer_group }} gives up records without dead letters on {{ $labels.instance }}.
+          description: Fix its consumers, and set errors.deadletterqueue.topic.name for the group.
+
       - alert: KlammCertificateExpiring
         expr: klamm_tls_certificate_expiry_timestamp_seconds{job="klamm"} - time() < 14 * 86400
         labels: { severity: warning }

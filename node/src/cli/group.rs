@@ -1,9 +1,10 @@
-//! `klamm group`: list, describe with lag, reset offsets, configure, delete.
+//! `klamm group`: list, describe with lag, reset offsets, configure, redrive, delete.
 
 mod config;
 mod describe;
 mod file;
 mod lag;
+mod redrive;
 mod reset;
 mod share;
 
@@ -35,6 +36,7 @@ Examples:
   klamm group delete-offsets billing words
   klamm group delete billing
   klamm group config workers --set share.auto.offset.reset=earliest
+  klamm group redrive workers
 
 A group can be reset or deleted only while it has no members.")]
 pub(super) struct Group {
@@ -74,6 +76,8 @@ enum Action {
     Reset(reset::Reset),
     /// Show or change a group's configs
     Config(config::Config),
+    /// Send a share group's dead letters back to their source partitions
+    Redrive(redrive::Redrive),
     /// Delete some of a group's committed offsets
     DeleteOffsets {
         /// Group id
@@ -99,6 +103,7 @@ impl Group {
                 Action::Delete { groups, confirm } => delete(&mut admin, &groups, confirm).await,
                 Action::Reset(reset) => reset.run(&mut admin).await,
                 Action::Config(config) => config.run(&mut admin).await,
+                Action::Redrive(redrive) => redrive.run(&mut admin).await,
                 Action::DeleteOffsets { group, places, confirm } => {
                     reset::delete_offsets(&mut admin, &group, &places, confirm).await
                 }

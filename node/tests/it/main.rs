@@ -7,6 +7,7 @@ mod commands;
 mod compat;
 mod container;
 mod corrupt_reads;
+mod dead_letters;
 mod dev;
 mod dirs;
 mod disk;

@@ -1,10 +1,10 @@
 //! Generates the plan of a seed.
 
 use super::compaction::{self, CompactionKnobs};
+use super::{DeadLetterKnobs, delays, mistakes};
 use super::{Fault, LOAD, PARTITIONS, Plan, ProducerKnobs, SECOND, TopicKnobs, Traffic};
 use super::{clocks, fetchers, group, quorum, schedule, tiering, topics, triggered_crash};
 use super::{controllers_of, metadata, node_count, operator, pick, producer, refine, trim};
-use super::{delays, mistakes};
 use crate::random::Random as _;
 use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
@@ -103,6 +103,7 @@ impl Plan {
             ),
             compaction: compaction::compaction(&mut rng::stream(seed, "compaction")),
             shares_topics: rng::stream(seed, "shared topics").random_ratio(2, 3),
+            dead_letters: DeadLetterKnobs::draw(seed),
             tiering: tiering::tiering(seed),
             look_at: None,
             load: LOAD,

@@ -50,6 +50,7 @@ pub(crate) use schedule::STALL_BEYOND_LOAD;
 pub use tiering::{TieringKnobs, WrongBucket};
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
+pub use transactions::DeadLetterKnobs;
 
 /// The path of [`Fault`] in the manual of release 1a180d84.
 ///
@@ -175,6 +176,9 @@ pub struct Plan {
     /// Whether clients also use the partitions of other workloads, so that features interact.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_topics: bool,
+    /// The dead letters of the share group, if the run has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letters: Option<DeadLetterKnobs>,
     /// Tiered storage, if the run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiering: Option<TieringKnobs>,

@@ -32,6 +32,23 @@ pub(crate) struct TransactionKnobs {
     pub(crate) is_downgraded: bool,
 }
 
+/// The dead letters of a share group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct DeadLetterKnobs {
+    /// `errors.deadletterqueue.copy.record.enable`
+    pub copies_records: bool,
+    /// Whether an operator makes their topic unwritable at times.
+    pub has_mistakes: bool,
+}
+
+impl DeadLetterKnobs {
+    pub(super) fn draw(seed: u64) -> Option<Self> {
+        let mut rng = rng::stream(seed, "dead letters");
+        rng.random_ratio(3, 4)
+            .then(|| Self { copies_records: rng.random_ratio(2, 3), has_mistakes: rng.random() })
+    }
+}
+
 impl Plan {
     /// A third of all plans have transactions. They follow from the seed, and go when the plan is
     /// shrunk to one reader.
@@ -59,6 +76,11 @@ impl Plan {
         self.transactions().is_some()
             && !self.has_small_limits()
             && rng::stream(self.seed, "share group").random_ratio(1, 3)
+    }
+
+    /// The settings of that group's dead letters, if it has them.
+    pub(crate) fn dead_letters(&self) -> Option<DeadLetterKnobs> {
+        self.dead_letters.filter(|_| self.has_share_group())
     }
 
     /// Whether a streams group reads them.

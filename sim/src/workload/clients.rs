@@ -288,6 +288,16 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
             }
         }
     }
+    if plan.dead_letters().is_some() {
+        let mut configs = topic_configs(&Plan { trim: None, ..plan.clone() }, &knobs);
+        configs.extend([
+            (share::dead_letters::ENABLE, "true".to_owned()),
+            ("retention.ms", "-1".to_owned()),
+            ("message.timestamp.after.max.ms", i64::MAX.to_string()),
+        ]);
+        let name = share::dead_letters::TOPIC.to_owned();
+        all.push(NewTopic { name, partitions: 1, replication: plan.replication, configs });
+    }
     all
 }
 

@@ -5,6 +5,7 @@
 //! `crate::groups`. docs/internals/adr/0022 gives the reasons for the design.
 
 mod coordinator;
+mod counts;
 pub mod protocol;
 mod shard;
 mod state;
@@ -13,5 +14,6 @@ mod tests;
 mod window;
 
 pub use coordinator::ShareCoordinator;
+pub use counts::Counts;
 pub use state::{ShareKey, State, StateOp, StateResult};
-pub use window::{Demand, Holder, Span, Window};
+pub use window::{Demand, FailedRecord, Holder, Span, Window};

@@ -91,7 +91,8 @@ impl Shard {
                 let epoch = *epoch;
                 let start = Offset::UNKNOWN.max(*start);
                 match entry {
-                    Some(entry) if epoch != -1 && epoch < entry.state.epoch => {
+                    _ if epoch < 0 => return Err(ErrorCode::INVALID_REQUEST),
+                    Some(entry) if epoch < entry.state.epoch => {
                         return Err(ErrorCode::FENCED_STATE_EPOCH);
                     }
                     // A delayed copy of the request must not undo the progress since the first.
@@ -125,12 +126,13 @@ impl Shard {
                     capacity,
                 )
             }
+            StateOp::Write(new) if new.epoch < 0 => Err(ErrorCode::INVALID_REQUEST),
             StateOp::Write(new) => {
                 let entry = fence(entry, new.leader_epoch)?;
                 // A group that is deleted and created again repeats its state epochs. Its leader
                 // has then not read the new state.
                 let was_read = required!(ShareWriteUnread, entry.is_used);
-                if new.epoch != -1 && (new.epoch != entry.state.epoch || !was_read) {
+                if new.epoch != entry.state.epoch || !was_read {
                     probe!("a write of share state from before a reset is fenced");
                     return Err(ErrorCode::FENCED_STATE_EPOCH);
                 }
@@ -231,11 +233,7 @@ impl Entry {
     ) -> Result<Option<ShareStateRecord>, ErrorCode> {
         let old = &self.state;
         // A write that has timed out can arrive after a later one.
-        let (start, completed) = if new.start < old.start {
-            (old.start, old.completed)
-        } else {
-            (new.start, new.completed)
-        };
+        let (start, completed) = (old.start, old.completed).max((new.start, new.completed));
         let mut batches = state::merge(old.batches.iter().chain(&new.batches), start);
         if batches.len() > BATCHES_MAX || !new.batches.iter().all(state::is_valid) {
             return Err(ErrorCode::INVALID_REQUEST);
@@ -268,8 +266,8 @@ impl Entry {
 
 /// The entry, if it is initialized and no later leader has read it.
 fn fence(entry: Option<&Entry>, epoch: LeaderEpoch) -> Result<&Entry, ErrorCode> {
-    let entry = entry.ok_or(ErrorCode::INVALID_REQUEST)?;
-    if epoch != LeaderEpoch(-1) && epoch < entry.state.leader_epoch {
+    let entry = entry.filter(|_| epoch.0 >= 0).ok_or(ErrorCode::INVALID_REQUEST)?;
+    if epoch < entry.state.leader_epoch {
         return Err(ErrorCode::FENCED_LEADER_EPOCH);
     }
     Ok(entry)

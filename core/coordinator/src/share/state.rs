@@ -11,6 +11,7 @@ use std::sync::Arc;
 /// Kafka's `RecordState`. Acquired records are never stored as such.
 pub(super) const AVAILABLE: i8 = 0;
 pub(super) const ACKNOWLEDGED: i8 = 2;
+pub(super) const ARCHIVING: i8 = 3;
 pub(super) const ARCHIVED: i8 = 4;
 
 /// Identifies a share partition.

@@ -6,20 +6,23 @@
 //!   Available ─────────────────► Acquired ─────────────────► Acknowledged
 //!       │     ◄─────────────────    │
 //!       │      release, timeout     │ reject; release or timeout at the delivery limit
-//!       └────────► Archived ◄───────┘
+//!       │                           ▼
+//!       └────────► Archived ◄── Archiving, until its dead letter is written
 //!    aborted, or removed by compaction
 //! ```
 //!
 //! A change takes effect at once and is never rolled back. `changes` tells the caller what it has
 //! to store before it confirms an acknowledgement.
 
-use super::state::{self, ACKNOWLEDGED, ARCHIVED, AVAILABLE};
+use super::counts::Counts;
+use super::state::{self, ACKNOWLEDGED, ARCHIVED, ARCHIVING, AVAILABLE};
 use klamm_config::share::ShareSettings;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::share_fetch::{AcknowledgementBatch, AcquiredRecords};
 use klamm_protocol::wire::api::write_share_group_state::StateBatch;
+use klamm_protocol::wire::records::dead_letter::Cause;
 use klamm_protocol::{guard, mutant, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,6 +34,7 @@ const EXCESS_MAX: usize = 10_000;
 const GAP: i8 = 0;
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
+const REJECT: i8 = 3;
 const RENEW: i8 = 4;
 
 /// The share session that holds a lock.
@@ -41,6 +45,8 @@ enum Status {
     Available,
     Acquired,
     Acknowledged,
+    /// The cause is not stored.
+    Archiving(Option<Cause>),
     Archived,
 }
 
@@ -64,13 +70,40 @@ impl Record {
         self.status == Status::Acquired && self.holder == holder
     }
 
-    fn release(&mut self, settings: &ShareSettings) {
-        self.status = if self.deliveries < settings.deliveries_max {
-            Status::Available
-        } else {
-            Status::Archived
-        };
+    fn is_archiving(&self) -> bool {
+        matches!(self.status, Status::Archiving(_))
     }
+
+    fn release(&mut self, settings: &ShareSettings, counts: &mut Counts) {
+        if self.deliveries < settings.deliveries_max {
+            self.status = Status::Available;
+            counts.released += 1;
+        } else {
+            self.give_up(Cause::DeliveryLimit, settings, counts);
+        }
+    }
+
+    fn give_up(&mut self, cause: Cause, settings: &ShareSettings, counts: &mut Counts) {
+        counts.rejected += i64::from(cause == Cause::Rejected);
+        if settings.has_dead_letters {
+            self.status = Status::Archiving(Some(cause));
+        } else {
+            self.status = Status::Archived;
+            counts.archived += 1;
+            counts.discarded += 1;
+        }
+    }
+}
+
+/// A record that needs a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FailedRecord {
+    /// Its offset.
+    pub offset: Offset,
+    /// How often it was delivered.
+    pub deliveries: u8,
+    /// Why it was given up.
+    pub cause: Cause,
 }
 
 /// Batches that are sent whole or not at all.
@@ -111,7 +144,9 @@ pub struct Window {
     stored: VecDeque<StateBatch>,
     first_available: Option<Offset>,
     first_expiry: Option<Instant>,
+    archiving: usize,
     changes: u64,
+    counts: Counts,
 }
 
 impl Window {
@@ -119,6 +154,12 @@ impl Window {
     pub fn new(start: Offset, stored: &[StateBatch]) -> Self {
         let mut stored = state::merge(stored.iter(), start);
         mutant!(ShareLoadForgetsAcks, stored.retain(|it| it.delivery_state == AVAILABLE));
+        mutant!(
+            ShareLoadForgetsArchiving,
+            for batch in &mut stored {
+                batch.delivery_state += i8::from(batch.delivery_state == ARCHIVING);
+            }
+        );
         mutant!(ShareLoadSkipsGaps, _ = stored.first_mut().map(|it| it.first_offset = start));
         Self {
             start,
@@ -126,7 +167,9 @@ impl Window {
             stored: stored.into(),
             first_available: None,
             first_expiry: None,
+            archiving: 0,
             changes: 0,
+            counts: Counts::default(),
         }
     }
 
@@ -161,6 +204,16 @@ impl Window {
     /// Grows with each change that has to be stored.
     pub fn changes(&self) -> u64 {
         self.changes
+    }
+
+    /// What has become of records since the last call.
+    pub fn take_counts(&mut self) -> Counts {
+        std::mem::take(&mut self.counts)
+    }
+
+    /// The number of records that wait for their dead letters.
+    pub fn archiving(&self) -> usize {
+        self.archiving
     }
 
     /// When the first lock expires. `None` if no record is acquired.
@@ -259,7 +312,10 @@ impl Window {
             }
             let index = self.index(offset);
             let record = &mut self.records[index];
-            if record.is_complete() || guard!(ShareLockIgnored, record.status == Status::Acquired) {
+            if record.is_complete()
+                || record.is_archiving()
+                || guard!(ShareLockIgnored, record.status == Status::Acquired)
+            {
                 continue;
             }
             if !acquisition.admits(record, settings) {
@@ -286,7 +342,6 @@ impl Window {
         }
         self.changes += 1;
         let known = self.index(from)..self.index(until);
-        let end = self.end();
         let archive = |record: &mut Record| {
             if record.status == Status::Available {
                 record.status = Status::Archived;
@@ -294,15 +349,25 @@ impl Window {
         };
         self.records.range_mut(known).for_each(archive);
         self.drop_complete();
-        if self.records.is_empty() {
-            self.start = end.max(until);
-        }
+        self.jump_if_empty(until);
         while self.end() < until && self.extend(settings.locks_max) {
             if let Some(record) = self.records.back_mut() {
                 archive(record);
             }
         }
         self.end() >= until
+    }
+
+    /// Moves an empty window to `to`, or to the first stored record before it that is archiving.
+    fn jump_if_empty(&mut self, to: Offset) {
+        if !self.records.is_empty() {
+            return;
+        }
+        let archiving = self
+            .stored
+            .iter()
+            .find(|batch| batch.delivery_state == ARCHIVING && batch.last_offset >= self.start);
+        self.start = archiving.map_or(to, |batch| batch.first_offset.min(to)).max(self.start);
     }
 
     /// Adds the next offset, unless the window has `len_max` already.
@@ -322,9 +387,12 @@ impl Window {
         if let Some(batch) = self.stored.front().filter(|batch| batch.first_offset <= offset) {
             record.status = match batch.delivery_state {
                 ACKNOWLEDGED => Status::Acknowledged,
+                ARCHIVING => Status::Archiving(None),
                 ARCHIVED => Status::Archived,
                 _ => Status::Available,
             };
+            // Dead letters are written after a write of the state.
+            self.changes += u64::from(record.is_archiving());
             record.deliveries = batch.delivery_count.clamp(0, u8::MAX.into()) as u8;
             record.neighbors =
                 u16::try_from(batch.last_offset.since(batch.first_offset) + 1).unwrap_or(u16::MAX);
@@ -362,8 +430,12 @@ impl Window {
         for (index, kind) in acks {
             let record = &mut self.records[index];
             match kind {
-                ACCEPT => record.status = Status::Acknowledged,
-                RELEASE => record.release(settings),
+                ACCEPT => {
+                    record.status = Status::Acknowledged;
+                    self.counts.accepted += 1;
+                }
+                RELEASE => record.release(settings, &mut self.counts),
+                REJECT => record.give_up(Cause::Rejected, settings, &mut self.counts),
                 RENEW => record.locked_until = lock_expiry(now, settings),
                 _ => record.status = Status::Archived,
             }
@@ -412,7 +484,7 @@ impl Window {
                 continue;
             }
             mutant!(ShareCloseUncounted, record.deliveries -= 1);
-            record.release(settings);
+            record.release(settings, &mut self.counts);
             self.changes += 1;
         }
         self.refresh();
@@ -426,20 +498,67 @@ impl Window {
             .filter(|record| record.status == Status::Acquired && record.locked_until <= now)
         {
             probe!("the lock of a shared record expires");
-            record.release(settings);
+            record.release(settings, &mut self.counts);
             self.changes += 1;
         }
         self.refresh();
     }
 
-    /// Forgets the records below the log start offset.
-    pub fn advance_to(&mut self, start: Offset) {
-        if start > self.start {
-            self.records.drain(..self.index(start));
-            self.start = start;
-            self.changes += 1;
-            self.refresh();
+    /// Forgets the records below the log start offset, except those that have or may get a dead
+    /// letter to write.
+    pub fn advance_to(&mut self, start: Offset, settings: &ShareSettings) {
+        if start <= self.start {
+            return;
         }
+        let before = self.start;
+        for record in self.records.range_mut(..self.index(start)) {
+            let may_fail = settings.has_dead_letters && record.status == Status::Acquired;
+            if !(record.is_complete() || record.is_archiving() || may_fail) {
+                record.status = Status::Archived;
+            }
+        }
+        self.drop_complete();
+        self.jump_if_empty(start);
+        if self.records.is_empty() && self.start < start {
+            self.extend(1);
+        }
+        self.changes += u64::from(self.start > before);
+        self.refresh();
+    }
+
+    /// The first `count` records that are archiving.
+    pub fn failed_records(&self, settings: &ShareSettings, count: usize) -> Vec<FailedRecord> {
+        let failed = self.records.iter().enumerate().filter_map(|(index, record)| {
+            let Status::Archiving(cause) = record.status else { return None };
+            let likely = if record.deliveries < settings.deliveries_max {
+                Cause::Rejected
+            } else {
+                Cause::DeliveryLimit
+            };
+            let (offset, cause) = (self.offset(index), cause.unwrap_or(likely));
+            Some(FailedRecord { offset, deliveries: record.deliveries, cause })
+        });
+        failed.take(count.min(self.archiving)).collect()
+    }
+
+    /// Whether the record at `offset` waits for its dead letter.
+    pub fn is_archiving(&self, offset: Offset) -> bool {
+        offset >= self.start
+            && self.records.get(self.index(offset)).is_some_and(Record::is_archiving)
+    }
+
+    /// Archives the records whose dead letters are written. It counts as a change even if there are
+    /// none, so that a write of the state starts the next attempt.
+    pub fn archive(&mut self, written: &[FailedRecord]) {
+        for record in written {
+            if self.is_archiving(record.offset) {
+                let index = self.index(record.offset);
+                self.records[index].status = Status::Archived;
+                self.counts.archived += 1;
+            }
+        }
+        self.changes += 1;
+        self.refresh();
     }
 
     /// The number of complete records above the start, and the batches to store. An acquired record
@@ -451,6 +570,7 @@ impl Window {
                 Status::Available => (AVAILABLE, record.deliveries),
                 Status::Acquired => (AVAILABLE, record.deliveries - 1),
                 Status::Acknowledged => (ACKNOWLEDGED, record.deliveries),
+                Status::Archiving(_) => (ARCHIVING, record.deliveries),
                 Status::Archived => (ARCHIVED, record.deliveries),
             };
             if (delivery_state, deliveries) != (AVAILABLE, 0) {
@@ -468,8 +588,10 @@ impl Window {
             }
         }
         let above = state::merge(self.stored.iter(), self.end());
-        let complete =
-            batches.iter().chain(&above).filter(|batch| batch.delivery_state != AVAILABLE);
+        let complete = batches
+            .iter()
+            .chain(&above)
+            .filter(|batch| [ACKNOWLEDGED, ARCHIVED].contains(&batch.delivery_state));
         (
             complete
                 .map(|batch| batch.last_offset.since(batch.first_offset) + 1)
@@ -497,6 +619,7 @@ impl Window {
             .iter()
             .position(|record| record.status == Status::Available)
             .map(|index| self.offset(index));
+        self.archiving = self.records.iter().filter(|record| record.is_archiving()).count();
         self.first_expiry = self
             .records
             .iter()

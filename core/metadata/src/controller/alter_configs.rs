@@ -9,7 +9,7 @@ use super::plan::{ApiError, Plan, Planner};
 use super::record::Record;
 use super::{clear_elr, is_kafka};
 use klamm_config::client_metrics::{SUBSCRIPTIONS_MAX, Subscription};
-use klamm_config::share::ShareConfig;
+use klamm_config::share::{ShareConfig, dead_letter_topic};
 use klamm_config::streams::StreamsConfig;
 use klamm_config::{
     Durability, Key, Kind, Layers, Properties, changed, connections, dynamic, group, keys, known,
@@ -212,6 +212,13 @@ impl Planner<'_> {
         }
         self.check_min_isr(resource, before, after)?;
         self.validate_configs(resource, before, after)?;
+        if !self.image.has_dead_letters()
+            && dead_letter_topic(after).is_some_and(|new| dead_letter_topic(before) != Some(new))
+        {
+            let message = "Dead-letter topics need share.version 2. Upgrade all nodes, and then \
+                           that feature.";
+            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
+        }
         if resource.kind == ResourceKind::ClientMetrics && before.is_empty() && !after.is_empty() {
             self.check_subscription_count(earlier)?;
         }

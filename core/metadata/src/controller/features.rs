@@ -7,6 +7,7 @@ use super::image::{ELR_FEATURE, GROUP_FEATURE, Resource, SHARE_FEATURE, STREAMS_
 use super::plan::{ApiError, Plan, Planner, outcome};
 use super::record::Record;
 use klamm_config::keys;
+use klamm_config::share::dead_letter_topic;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
 use klamm_protocol::wire::api::update_features::{
@@ -31,7 +32,7 @@ pub const SUPPORTED: &[(&str, i16, i16)] = &[
     (ELR_FEATURE, 0, 1),
     (GROUP_FEATURE, 0, 1),
     (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION),
-    (SHARE_FEATURE, 0, 1),
+    (SHARE_FEATURE, 0, 2),
     (STREAMS_FEATURE, 0, 1),
     (TRANSACTION_FEATURE, 0, 2),
 ];
@@ -127,7 +128,7 @@ impl Planner<'_> {
             level(METADATA_FEATURE, METADATA_VERSION),
             level(ELR_FEATURE, 1),
             level(GROUP_FEATURE, 1),
-            level(SHARE_FEATURE, 1),
+            level(SHARE_FEATURE, 2),
             level(STREAMS_FEATURE, 1),
             level(TRANSACTION_FEATURE, 2),
         ];
@@ -239,7 +240,22 @@ impl Planner<'_> {
                  replicas. Start its brokers first."
             ));
         }
+        if name == SHARE_FEATURE
+            && wanted < current
+            && self.image.has_dead_letters()
+            && let Some(group) = self.group_with_dead_letters()
+        {
+            return reject(format!(
+                "The group {group:?} would archive records without dead letters. Remove its \
+                 errors.deadletterqueue.topic.name first."
+            ));
+        }
         Ok(self.level_change_records(name, current, wanted))
+    }
+
+    fn group_with_dead_letters(&self) -> Option<&str> {
+        let has_topic = |it: &&Resource| dead_letter_topic(self.image.properties(it)).is_some();
+        Some(&self.image.configured().find(has_topic)?.name)
     }
 
     /// A partition whose leader can only be elected from its ELR or last known ELR.

@@ -187,6 +187,12 @@ impl Image {
         self.configs.get(resource).unwrap_or(&NONE)
     }
 
+    /// Whether share groups can have dead letters (KIP-1191).
+    #[must_use]
+    pub fn has_dead_letters(&self) -> bool {
+        self.features().get(SHARE_FEATURE).is_some_and(|level| *level >= 2)
+    }
+
     /// All resources that have configs.
     pub fn configured(&self) -> impl Iterator<Item = &Resource> {
         self.configs.keys()

@@ -1,5 +1,5 @@
-//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), and the
-//! coordinators' topics.
+//! Creates topics on first use: those in `Metadata` requests (`auto.create.topics.enable`), the
+//! coordinators' topics, and dead-letter topics.
 //!
 //! Clients are not notified when a topic has been created. They keep retrying, which also repeats a
 //! failed attempt.
@@ -58,9 +58,35 @@ impl AutoTopicCreation {
                 _ => client_topic(cx, name),
             })
             .collect();
-        if topics.is_empty() {
-            return;
+        if !topics.is_empty() {
+            self.submit(cx, metadata, replicas, topics);
         }
+    }
+
+    pub(crate) fn create_dead_letter_topic(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        name: &str,
+    ) {
+        let configs = [
+            (topic_keys::CLEANUP_POLICY.name, "delete"),
+            (topic_keys::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE.name, "true"),
+            (topic_keys::MESSAGE_TIMESTAMP_TYPE.name, "CreateTime"),
+        ];
+        let configs = configs.into_iter().map(topic_config).collect();
+        let topic = CreatableTopic { configs, ..client_topic(cx, name) };
+        self.submit(cx, metadata, replicas, vec![topic]);
+    }
+
+    fn submit(
+        &mut self,
+        cx: &mut Context,
+        metadata: &mut MetadataManager,
+        replicas: &mut ReplicaManager,
+        topics: Vec<CreatableTopic>,
+    ) {
         let request = CreateTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() };
         if metadata.is_active() {
             let brokers = metadata.cluster_size(cx);
@@ -210,17 +236,17 @@ fn coordinator_topic(
     };
     let segment_bytes = segment_bytes.to_string();
     let configs = [more, &[(segment_key, &segment_bytes)]].concat();
-    let config = |(name, value): (&str, &str)| CreatableTopicConfig {
-        name: name.to_owned(),
-        value: Some(value.to_owned()),
-    };
     CreatableTopic {
         name: name.to_owned(),
         num_partitions,
         replication_factor,
-        configs: configs.into_iter().map(config).collect(),
+        configs: configs.into_iter().map(topic_config).collect(),
         ..Default::default()
     }
+}
+
+fn topic_config((name, value): (&str, &str)) -> CreatableTopicConfig {
+    CreatableTopicConfig { name: name.to_owned(), value: Some(value.to_owned()) }
 }
 
 /// With Kafka's default of three, groups and transactions would never work on one or two nodes. So

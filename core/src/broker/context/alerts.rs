@@ -19,6 +19,8 @@ pub enum Alert {
     Bucket,
     /// A tiered partition has lost records, or cannot be uploaded.
     TieredPartition,
+    /// A share group cannot write its dead letters.
+    DeadLetters,
 }
 
 impl Alert {
@@ -30,6 +32,7 @@ impl Alert {
         Self::SettingsDiffer,
         Self::Bucket,
         Self::TieredPartition,
+        Self::DeadLetters,
     ];
 
     /// Its label in the metrics.
@@ -42,6 +45,7 @@ impl Alert {
             Self::SettingsDiffer => "settings_differ",
             Self::Bucket => "bucket",
             Self::TieredPartition => "tiered_partition",
+            Self::DeadLetters => "dead_letters",
         }
     }
 
@@ -50,7 +54,11 @@ impl Alert {
     #[must_use]
     pub fn is_error(self) -> bool {
         match self {
-            Self::LogConflict | Self::ClockSkew | Self::Bucket | Self::TieredPartition => true,
+            Self::LogConflict
+            | Self::ClockSkew
+            | Self::Bucket
+            | Self::TieredPartition
+            | Self::DeadLetters => true,
             Self::ClockJump | Self::SettingsDiffer => false,
         }
     }

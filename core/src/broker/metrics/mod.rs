@@ -4,6 +4,7 @@
 mod gauges;
 mod limits;
 mod readiness;
+mod share;
 mod stopping;
 mod summary;
 mod tables;
@@ -12,6 +13,7 @@ mod transactions;
 
 pub use gauges::{ClusterGauges, DirGauges, Gauges, LeaderGauges, QuorumGauges, ReplicaGauges};
 pub use limits::UsageCounter;
+pub use share::ShareGauges;
 pub(super) use summary::summary;
 pub use tiering::TieringGauges;
 pub use transactions::TransactionGauges;

@@ -43,6 +43,15 @@ pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> R
         .collect())
 }
 
+/// A group's committed offsets, once its coordinator is available.
+pub(super) async fn find_committed(admin: &mut Admin, group: &str) -> Result<Offsets> {
+    let read = async |admin: &mut Admin| {
+        let at = admin.coordinator(group).await?;
+        committed(admin, &at, group).await
+    };
+    poll_until!(reach(), read(admin).await, |it| it.is_ok())
+}
+
 /// A group, whichever protocol it has.
 struct Described {
     state: String,
@@ -226,7 +235,10 @@ pub(super) async fn progress(admin: &mut Admin, at: &Address, name: &str) -> Res
 
 pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> Result<()> {
     let (at, outcome, committed) = read(admin, name).await?;
+    let may_be_share_group = outcome.is_err();
     let (group, progress) = with_progress(admin, name, (&at, outcome, committed)).await?;
+    let counts =
+        if may_be_share_group { share::counts(admin, name).await? } else { BTreeMap::new() };
     let bounds = lag::bounds(admin, std::iter::once(&progress)).await?;
     let (lags, (starts, ends)) = (progress.lags(&bounds), &bounds);
     let (mut rows, mut deleted) = (Vec::new(), Vec::new());
@@ -249,11 +261,14 @@ pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> R
     let is_known = lags.values().any(Option::is_some) || (lags.is_empty() && members == 0);
     let total = is_known.then(|| lags.values().flatten().sum::<i64>());
     if output.json {
-        let object = json!({
+        let mut object = json!({
             "group": name, "state": state, "members": members, "assignor": assignor, "coordinator": at.to_string(),
             "partitions": table.to_json(), "total_lag": total,
             "deleted_unread": deleted.iter().map(|(_, count, _)| count).sum::<i64>(),
         });
+        if !counts.is_empty() {
+            object["records"] = json!(counts);
+        }
         outln!("{object}");
         return Ok(());
     }
@@ -269,6 +284,11 @@ pub(super) async fn describe(admin: &mut Admin, name: &str, output: Output) -> R
             outln!("total lag: {total}, without the partitions whose end is unknown")
         }
         Some(total) => outln!("total lag: {total}"),
+    }
+    if !counts.is_empty() {
+        let all: Vec<_> =
+            counts.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
+        outln!("records since the brokers started: {}", printable(&all.join(", ")));
     }
     for (part, count, start) in deleted {
         outln!(

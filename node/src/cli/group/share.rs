@@ -1,7 +1,7 @@
 //! The requests of `klamm group` for share groups, which have start offsets in place of committed
 //! ones.
 
-use crate::cli::ask::accept;
+use crate::cli::ask::{accept, address, briefly};
 use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{outln, printable};
@@ -90,7 +90,9 @@ async fn start_offsets(
 ) -> Result<(Offsets, BTreeMap<TopicPartition, i64>)> {
     let groups =
         vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
-    let response = admin.call_at(at, DescribeShareGroupOffsetsRequest { groups }, 1).await?;
+    let response = admin
+        .call_at(at, DescribeShareGroupOffsetsRequest { groups, ..Default::default() }, 1)
+        .await?;
     let mut starts = Offsets::new();
     let mut lags = BTreeMap::new();
     let what = format!("cannot fetch the offsets of `{name}`");
@@ -113,6 +115,28 @@ async fn start_offsets(
         }
     }
     Ok((starts, lags))
+}
+
+/// The group's records by outcome, summed over the brokers that count them.
+pub(super) async fn counts(admin: &mut Admin, name: &str) -> Result<BTreeMap<String, i64>> {
+    let group = DescribeShareGroupOffsetsRequestGroup {
+        group_id: name.to_owned(),
+        topics: Some(Vec::new()),
+    };
+    let request =
+        DescribeShareGroupOffsetsRequest { groups: vec![group], klamm_wants_counts: true };
+    let mut sums = BTreeMap::new();
+    for at in admin.metadata(Some(&[])).await?.brokers.iter().map(address) {
+        match briefly(admin.call_at(&at, request.clone(), 1)).await {
+            Ok(response) => {
+                for count in response.groups.into_iter().flat_map(|group| group.klamm_counts) {
+                    *sums.entry(count.outcome).or_default() += count.records;
+                }
+            }
+            Err(why) => eprintln!("klamm: warning: the counts lack the records at {at}: {why:#}"),
+        }
+    }
+    Ok(sums)
 }
 
 pub(super) async fn reset(

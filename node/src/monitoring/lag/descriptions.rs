@@ -85,7 +85,9 @@ pub(super) async fn start_offsets(
             topics: None,
         })
         .collect();
-    let response = admin.call_at(at, DescribeShareGroupOffsetsRequest { groups }, 0).await?;
+    let response = admin
+        .call_at(at, DescribeShareGroupOffsetsRequest { groups, ..Default::default() }, 0)
+        .await?;
     let found = response.groups.iter().filter_map(|group| {
         let partitions = group
             .topics

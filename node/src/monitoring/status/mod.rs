@@ -11,6 +11,7 @@ mod metrics;
 mod process;
 mod scrubber;
 mod security;
+mod share;
 mod tiering;
 
 use crate::monitoring::clients;
@@ -170,11 +171,11 @@ impl Status {
                 usage,
                 view.scrub_gauges(),
                 view.dir_health(),
-                view.tiering_gauges(),
+                (view.tiering_gauges(), view.share_gauges()),
                 view.alerts(),
             )
         };
-        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, remote, raised)) =
+        if let Ok((gauges, transactions, counts, lacking, usage, scrub, dirs, features, raised)) =
             self.look(all).await
         {
             alerts::add(&mut page, &raised);
@@ -185,7 +186,9 @@ impl Status {
             metrics::add_transactions(&mut page, &transactions);
             scrubber::add(&mut page, scrub);
             dir_health::add(&mut page, &dirs);
+            let (remote, share_groups) = features;
             tiering::add(&mut page, remote);
+            share::add(&mut page, &share_groups);
         }
         page
     }

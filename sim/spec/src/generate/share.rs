@@ -271,7 +271,7 @@ async fn describe(client: &mut Client<'_>) -> Outcome {
             "the share partition is storing its state",
             to,
             version,
-            DescribeShareGroupOffsetsRequest { groups },
+            DescribeShareGroupOffsetsRequest { groups, ..Default::default() },
         )
         .await
         .map(drop)

@@ -368,7 +368,7 @@ impl Mesh {
             Some((node, Lane::Replica)) => {
                 self.net.held_records.get(&(link.node, node)).copied().unwrap_or(0)
             }
-            Some((_, Lane::Quorum | Lane::Control | Lane::Forward)) | None => 0,
+            Some((_, Lane::Quorum | Lane::Control | Lane::Forward | Lane::DeadLetters)) | None => 0,
         }
     }
 

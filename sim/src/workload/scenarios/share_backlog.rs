@@ -1,21 +1,25 @@
 //! The share group of the workload consumes what is left. It must then have processed every
-//! committed record, and seen no aborted one.
+//! committed record, and seen no aborted one. With dead letters, it has accepted each record or
+//! written its dead letter.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, Script, require_ok};
-use crate::workload::share::{Consumer, GROUP, TOPICS};
-use klamm_protocol::collections::SortedSet;
+use crate::workload::share::{Consumer, GROUP, TOPICS, dead_letters};
+use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::record::Records;
+use klamm_protocol::wire::record::{Record, Records};
 use std::time::Duration;
 
 /// How long the start offset may stay where it is. Locks of the workload's members expire sooner.
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
+    if cluster.plan.dead_letters().is_some() {
+        cluster.eventually(async || dead_letters::repair(cluster, cluster.entry).await).await?;
+    }
     for topic in TOPICS {
         let records = cluster.eventually(async || read_stable(cluster, topic).await).await?;
-        let end = records.last().map_or(0, |(offset, _)| offset + 1);
+        let end = records.last().map_or(0, |(record, _)| record.offset.0 + 1);
         let mut consumer = Consumer::new(cluster.fork(), &cluster.plan, cluster.client.0, topic);
         let mut start = -1;
         let mut since = cluster.now();
@@ -40,21 +44,41 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
             }
         }
         // Records that were deleted meanwhile need not be delivered.
-        let remaining: SortedSet<_> = cluster
-            .eventually(async || read_stable(cluster, topic).await)
-            .await?
-            .into_iter()
-            .collect();
-        let mut kept = records.iter().filter(|it| it.1 || remaining.contains(it));
-        kept.try_for_each(|&(offset, is_aborted)| {
-            cluster.shared().borrow().share.check(topic, offset, is_aborted)
-        })?;
+        let remaining = cluster.eventually(async || read_stable(cluster, topic).await).await?;
+        let remaining: SortedSet<_> = remaining.iter().map(|(record, _)| record.offset).collect();
+        let mut committed = Vec::new();
+        for (record, is_aborted) in records {
+            if is_aborted || remaining.contains(&record.offset) {
+                cluster.shared().borrow().share.check(topic, record.offset.0, is_aborted)?;
+                committed.extend((!is_aborted).then_some(record));
+            }
+        }
+        check_dead_letters(cluster, topic, &committed).await?;
     }
     Ok(())
 }
 
-/// The offset of each record below the last stable offset, and whether it is aborted.
-async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(i64, bool)>> {
+async fn check_dead_letters(cluster: &Cluster, topic: &'static str, records: &[Record]) -> Outcome {
+    let Some(knobs) = cluster.plan.dead_letters() else { return Ok(()) };
+    let all = cluster.eventually(async || read_stable(cluster, dead_letters::TOPIC).await).await?;
+    let all: Vec<Record> = all.into_iter().map(|(record, _)| record).collect();
+    let letters: SortedMap<_, _> = dead_letters::of_topic(&all, topic)?.into_iter().collect();
+    let shared = cluster.shared().borrow();
+    for Record { offset, payload, .. } in records {
+        let letter = letters.get(&offset.0);
+        shared.share.check_dead_letter(topic, offset.0, letter.is_some())?;
+        let expected = knobs.copies_records.then_some(payload);
+        if letter.is_some_and(|copy| copy.as_ref() != expected)
+            && !shared.share.is_removable(topic, offset.0)
+        {
+            return Err(format!("a dead letter has the wrong copy [offset {offset} of {topic}]"));
+        }
+    }
+    Ok(())
+}
+
+/// Each record below the last stable offset, and whether it is aborted.
+async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(Record, bool)>> {
     let (leader, _) = cluster.leader(cluster.entry, (topic, 0)).await?;
     let mut from = cluster.list_offset(leader, (topic, 0), -2).await?;
     let mut records = Vec::new();
@@ -81,13 +105,9 @@ async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(i64, bool)>
                 let decoded: Vec<_> = Records::of(batch, 1 << 24)
                     .and_then(Iterator::collect)
                     .map_err(|bad| format!("{bad:?}"))?;
-                let offsets = decoded
-                    .into_iter()
-                    .map(|record| record.offset)
-                    .filter(|offset| *offset >= from);
-                records.extend(
-                    offsets.map(|offset| (offset.0, header.is_transactional() && own.is_some())),
-                );
+                let is_aborted = header.is_transactional() && own.is_some();
+                let new = decoded.into_iter().filter(|record: &Record| record.offset >= from);
+                records.extend(new.map(|record| (record, is_aborted)));
             }
         }
         from = last.header().next_offset();

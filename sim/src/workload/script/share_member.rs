@@ -196,7 +196,7 @@ impl ShareMember {
         }];
         let group = self
             .script
-            .call(coordinator, DescribeShareGroupOffsetsRequest { groups })
+            .call(coordinator, DescribeShareGroupOffsetsRequest { groups, ..Default::default() })
             .await?
             .groups
             .pop()

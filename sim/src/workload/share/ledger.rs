@@ -1,7 +1,7 @@
 //! What the members of the share group have seen of each record.
 
 use super::DELIVERIES_MAX;
-use crate::workload::script::{Delivery, Outcome};
+use crate::workload::script::{Ack, Delivery, Outcome};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Instant;
@@ -13,8 +13,9 @@ type Moment = (Instant, LeaderEpoch);
 struct History {
     /// The highest delivery count that a member has seen.
     deliveries: i16,
-    /// A member has sent an accept or a reject.
-    is_processed: bool,
+    /// Whether a member has sent these acknowledgements.
+    is_accepted: bool,
+    is_rejected: bool,
     /// Compaction may have removed it from an earlier leader, although the last one still has it.
     is_removable: bool,
     /// When a broker confirmed that, and the highest leader epoch that it may have had.
@@ -89,9 +90,11 @@ impl Ledger {
         Ok(())
     }
 
-    pub(super) fn on_processed(&mut self, topic: &'static str, offsets: &[i64]) {
-        for offset in offsets {
-            self.records.entry((topic, *offset)).or_default().is_processed = true;
+    pub(super) fn on_acknowledged(&mut self, topic: &'static str, acks: &[(i64, Ack)]) {
+        for (offset, ack) in acks {
+            let history = self.records.entry((topic, *offset)).or_default();
+            history.is_accepted |= *ack == Ack::Accept;
+            history.is_rejected |= *ack == Ack::Reject;
         }
     }
 
@@ -107,17 +110,47 @@ impl Ledger {
         }
     }
 
+    pub(crate) fn is_removable(&self, topic: &'static str, offset: i64) -> bool {
+        self.records.get(&(topic, offset)).is_some_and(|history| history.is_removable)
+    }
+
+    fn deliveries_max(&self, topic: &'static str, history: History) -> i64 {
+        i64::from(history.deliveries) + self.unanswered.get(topic).unwrap_or(&0)
+    }
+
+    /// A committed record below the group's start offset is accepted, or has a dead letter. Only a
+    /// record that has failed has one.
+    pub(crate) fn check_dead_letter(
+        &self,
+        topic: &'static str,
+        offset: i64,
+        has_letter: bool,
+    ) -> Outcome {
+        let history = self.records.get(&(topic, offset)).copied().unwrap_or_default();
+        let has_failed =
+            history.is_rejected || self.deliveries_max(topic, history) >= DELIVERIES_MAX.into();
+        if has_letter && !has_failed {
+            Err(format!(
+                "a record that has not failed has a dead letter [offset {offset} of {topic}]"
+            ))
+        } else if !has_letter && !history.is_accepted && !history.is_removable {
+            Err(format!("a record was archived without a dead letter [offset {offset} of {topic}]"))
+        } else {
+            Ok(())
+        }
+    }
+
     /// Checks a record below the group's start offset.
     pub(crate) fn check(&self, topic: &'static str, offset: i64, is_aborted: bool) -> Outcome {
         let history = self.records.get(&(topic, offset)).copied().unwrap_or_default();
-        let deliveries_max =
-            i64::from(history.deliveries) + self.unanswered.get(topic).unwrap_or(&0);
+        let deliveries_max = self.deliveries_max(topic, history);
         if is_aborted && history.deliveries > 0 {
             Err(format!(
                 "an aborted record was delivered with read_committed [offset {offset} of {topic}]"
             ))
         } else if !is_aborted
-            && !history.is_processed
+            && !history.is_accepted
+            && !history.is_rejected
             && !history.is_removable
             && deliveries_max < DELIVERIES_MAX.into()
         {
@@ -134,6 +167,17 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exactly_the_failed_records_have_dead_letters() {
+        let mut ledger = Ledger::default();
+        ledger.on_acknowledged("input", &[(1, Ack::Accept), (2, Ack::Reject)]);
+        let verdicts =
+            [(1, false), (1, true), (2, false), (2, true)].map(|(offset, has_letter)| {
+                ledger.check_dead_letter("input", offset, has_letter).is_ok()
+            });
+        assert_eq!(verdicts, [true, false, false, true]);
+    }
 
     #[test]
     fn only_a_removable_record_may_go_undelivered() {

@@ -1,5 +1,6 @@
 //! A share group that reads the transactional topics during the faults, with `read_committed`.
 
+pub(crate) mod dead_letters;
 mod ledger;
 
 pub(crate) use ledger::Ledger;
@@ -44,7 +45,14 @@ pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, Boxed
             })),
         )
     };
-    (FIRST_CLIENT..FIRST_CLIENT + 4).map(client).collect()
+    let mut all: Vec<_> = (FIRST_CLIENT..FIRST_CLIENT + 4).map(client).collect();
+    if plan.dead_letters().is_some_and(|knobs| knobs.has_mistakes) {
+        let plan = plan.clone();
+        let operate = move |script| dead_letters::operate(script, plan);
+        let operator = ScriptActor::new(shared, REQUEST_TIMEOUT, operate);
+        all.push((ClientId(FIRST_CLIENT + 4), Box::new(operator)));
+    }
+    all
 }
 
 async fn run(script: Script, plan: Plan, id: u32, topic: &'static str) {
@@ -81,6 +89,7 @@ pub(crate) struct Consumer {
     id: u32,
     topic: &'static str,
     brokers: Vec<u32>,
+    configs: Vec<(&'static str, &'static str)>,
     rng: Rng,
     member: Option<ShareMember>,
     /// These are forgotten after an error.
@@ -99,6 +108,7 @@ impl Consumer {
             id,
             topic,
             brokers,
+            configs: [CONFIGS.to_vec(), dead_letters::group_configs(plan)].concat(),
             rng,
             member: None,
             leader: None,
@@ -158,7 +168,7 @@ impl Consumer {
             .map(|(offset, _)| *offset)
             .collect();
         if !acks.is_empty() {
-            shared.borrow_mut().share.on_processed(topic, &done);
+            shared.borrow_mut().share.on_acknowledged(topic, &acks);
             require_ok(
                 "ShareAcknowledge",
                 member.acknowledge(&acks, is_erratic && rng.random_ratio(1, 10)).await?,
@@ -200,7 +210,7 @@ impl Consumer {
             }
         };
         let (node, _) = script.leader(source, (self.topic, 0)).await?;
-        script.require_group_configs(node, GROUP, &CONFIGS).await?;
+        script.require_group_configs(node, GROUP, &self.configs).await?;
         if !self.is_assigned {
             self.is_assigned =
                 member.heartbeat(script.coordinator(source, 0, GROUP).await?).await?;

@@ -5,9 +5,11 @@ use crate::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
 use crate::wire::macros::message;
 
 message! {
-    /// Null topics mean all that a group has.
+    /// Null topics mean all that a group has. `klamm_wants_counts` asks any broker for
+    /// `klamm_counts`.
     DescribeShareGroupOffsetsRequest {
         groups: Vec<DescribeShareGroupOffsetsRequestGroup> = ..,
+        klamm_wants_counts: bool = ..; tag 10000,
     }
 
     DescribeShareGroupOffsetsRequestGroup {
@@ -33,6 +35,13 @@ message! {
         topics: Vec<DescribeShareGroupOffsetsResponseTopic> = ..,
         error_code: ErrorCode = ..,
         error_message: Option<String> = ..,
+        klamm_counts: Vec<KlammCount> = ..; tag 10000,
+    }
+
+    /// A number of the group's records on this broker, as in `klamm_share_records_total`.
+    KlammCount {
+        outcome: String = ..,
+        records: i64 = ..,
     }
 
     DescribeShareGroupOffsetsResponseTopic {

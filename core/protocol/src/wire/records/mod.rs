@@ -3,6 +3,7 @@
 pub mod consumer;
 pub mod control;
 pub mod coordinator;
+pub mod dead_letter;
 pub mod marker;
 pub mod metadata;
 pub mod raft;

@@ -5,8 +5,10 @@
 //! ```
 //!
 //! `sessions` has each member's partitions, `partitions` the state of the share partitions that
-//! this broker leads, and `read` their records.
+//! this broker leads, `read` their records, and `dead_letters` those that have failed.
 
+mod counts;
+mod dead_letters;
 pub(crate) mod offsets;
 mod partitions;
 mod read;
@@ -18,10 +20,11 @@ pub(crate) use request::ShareRequest;
 use super::authorization::Access;
 use super::delayed::{Delayed, tokens_of};
 use super::throttling::Throttling;
-use crate::broker::context::{Context, Deadline, StoreOutcome, earliest};
+use crate::broker::context::{CallOutcome, Context, Deadline, StoreOutcome, earliest};
 use crate::broker::coordination::{Persister, Results};
 use crate::broker::metadata::MetadataManager;
 use crate::broker::replica::ReplicaManager;
+use counts::GroupCounts;
 use klamm_config::share::{ShareConfig, ShareSettings};
 use klamm_coordinator::Topics as _;
 use klamm_coordinator::share::{Demand, Holder, ShareKey, Window};
@@ -31,13 +34,14 @@ use klamm_metadata::security::acl::Operation;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{ConnId, Ticket};
+use klamm_protocol::id::{CallId, ConnId, Ticket};
 use klamm_protocol::request::Token;
 use klamm_protocol::wire::api::share_fetch::PartitionData;
 use partitions::{Event, Fetched, SharePartitions};
 use request::{CLOSE, Reply};
 use sessions::Sessions;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a fetch waits for a read from the disk after its own wait has ended.
@@ -121,7 +125,7 @@ impl ShareHandler {
         {
             Ok(holder) => {
                 self.acknowledge(with, (token, &mut pending), (holder, &settings), &request);
-                self.update_session(with, holder, &settings, &request);
+                self.update_session(with, &mut pending, (holder, &settings), &request);
                 pending.demand = request.demand(holder, with.cx.config().fetch_max_bytes);
                 pending.is_due = pending.demand.is_none();
                 pending.demand.inspect(|_| self.sessions.set_waiting(holder, token));
@@ -167,8 +171,8 @@ impl ShareHandler {
     fn update_session(
         &mut self,
         with: &mut Components<'_>,
-        holder: Holder,
-        settings: &ShareSettings,
+        pending: &mut Pending,
+        (holder, settings): (Holder, &ShareSettings),
         request: &ShareRequest,
     ) {
         if request.epoch == CLOSE {
@@ -178,6 +182,8 @@ impl ShareHandler {
         let (added, removed) = self.sessions.update(holder, request);
         for id in added {
             self.partitions.join(key(id), holder, settings);
+            // The response lists a new partition even if it has nothing.
+            pending.result(id);
         }
         // The member can still acknowledge the records that it holds.
         for id in removed {
@@ -208,7 +214,9 @@ impl ShareHandler {
                 }
             }
             None => {
-                let Some(token) = self.woken.pop_front() else { return false };
+                let Some(token) = self.woken.pop_front() else {
+                    return self.partitions.continue_dead_letters(with);
+                };
                 self.resume(with, throttling, token);
             }
         }
@@ -257,7 +265,34 @@ impl ShareHandler {
     }
 
     pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
-        self.partitions.awaits(ticket)
+        self.partitions.awaits(ticket) || self.partitions.dead_letters().awaits(ticket)
+    }
+
+    pub(crate) fn awaits_call(&self, call: CallId) -> bool {
+        self.partitions.dead_letters().awaits_call(call)
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        with: &mut Components<'_>,
+        call: CallId,
+        outcome: CallOutcome,
+    ) {
+        self.partitions.dead_letters_mut().on_response(with, call, outcome);
+    }
+
+    /// A dead-letter topic to create.
+    pub(crate) fn poll_missing_topic(&mut self) -> Option<String> {
+        self.partitions.dead_letters_mut().poll_missing_topic()
+    }
+
+    pub(crate) fn counts(&self) -> &GroupCounts {
+        self.partitions.counts()
+    }
+
+    /// The group of each share partition with records that are archiving, and their number.
+    pub(crate) fn archiving(&self) -> impl Iterator<Item = (&Arc<str>, usize)> {
+        self.partitions.archiving()
     }
 
     pub(crate) fn on_stored(
@@ -266,6 +301,9 @@ impl ShareHandler {
         ticket: Ticket,
         outcome: StoreOutcome,
     ) {
+        if self.partitions.dead_letters().awaits(ticket) {
+            return self.partitions.dead_letters_mut().on_read(with, ticket, outcome);
+        }
         let Some(token) = self.partitions.reader(ticket) else {
             return self.partitions.on_start_found(with, ticket, outcome);
         };

@@ -1,7 +1,7 @@
 //! `DescribeShareGroupOffsets`: asks the share coordinators for the start offsets, and then the
 //! partition leaders for the end offsets, which give the lag (KIP-1226).
 
-use super::Components;
+use super::{Components, ShareHandler};
 use crate::broker::api::authorization::Access;
 use crate::broker::api::delayed::tokens_of;
 use crate::broker::coordination::{Persister, Requester, Results};
@@ -19,7 +19,7 @@ use klamm_protocol::wire::api::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup as AskedGroup,
     DescribeShareGroupOffsetsResponse, DescribeShareGroupOffsetsResponseGroup as Group,
     DescribeShareGroupOffsetsResponsePartition as Partition,
-    DescribeShareGroupOffsetsResponseTopic as Topic,
+    DescribeShareGroupOffsetsResponseTopic as Topic, KlammCount,
 };
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl ShareOffsetsHandler {
     pub(crate) fn handle(
         &mut self,
         with: &mut Components<'_>,
-        coordinator: &Coordinator,
+        (coordinator, share): (&Coordinator, &ShareHandler),
         (token, restricted): (Token, Option<&Identity>),
         body: DescribeShareGroupOffsetsRequest,
     ) {
@@ -73,6 +73,11 @@ impl ShareOffsetsHandler {
                 topics: topics.unwrap_or_default(),
                 error_code,
                 error_message: None,
+                klamm_counts: if body.klamm_wants_counts {
+                    counts(share, &group)
+                } else {
+                    Vec::new()
+                },
             });
         }
         self.look_up(with, token, (groups, lookups), &StateOp::Summary);
@@ -138,6 +143,13 @@ impl ShareOffsetsHandler {
     pub(crate) fn connections(&self) -> impl Iterator<Item = ConnId> {
         self.pending.keys().map(|token| token.conn)
     }
+}
+
+fn counts(share: &ShareHandler, group: &str) -> Vec<KlammCount> {
+    let own = share.archiving().filter(|(other, _)| ***other == *group);
+    let archiving = ("archiving", own.map(|(_, records)| records as i64).sum());
+    let all = share.counts().of(group).by_outcome().into_iter().chain([archiving]);
+    all.map(|(outcome, records)| KlammCount { outcome: outcome.to_owned(), records }).collect()
 }
 
 /// The topics of one group in the response, without offsets. Those that are unknown or denied have

@@ -7,15 +7,21 @@
 //! ```
 //!
 //! A share partition has one write in flight, which carries its whole state. Changes that are made
-//! meanwhile share the next one.
+//! meanwhile share the next one. Dead letters follow the write that stores their records as
+//! archiving, so a leader that is fenced writes no more of them.
 
 use super::Components;
+use super::counts::GroupCounts;
+use super::dead_letters::DeadLetterWriter;
 use super::read::{Acquirer, Read};
-use crate::broker::context::{Deadline, Operations, StoreOutcome};
+use crate::broker::context::{Deadline, Operations, StoreOutcome, earliest};
 use crate::broker::coordination::Requester;
 use crate::broker::replica::{RemoteRead, search_deadline};
-use klamm_config::share::{OffsetReset, ShareSettings};
-use klamm_coordinator::share::{Demand, Holder, ShareKey, State, StateOp, StateResult, Window};
+use klamm_config::share::{OffsetReset, ShareSettings, dead_letter_topic};
+use klamm_coordinator::Topics as _;
+use klamm_coordinator::share::{
+    Demand, FailedRecord, Holder, ShareKey, State, StateOp, StateResult, Window,
+};
 use klamm_log::partition::Role;
 use klamm_log::partition::leader::Leader;
 use klamm_log::store::StoreFault;
@@ -35,6 +41,8 @@ use std::sync::Arc;
 /// The records in all windows, of 16 bytes each. Above that, each window is limited to `LOCKS_MIN`.
 const RECORDS_MAX: usize = 4_000_000;
 const LOCKS_MIN: usize = 100;
+/// The records in one attempt to write dead letters.
+const DEAD_LETTERS_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
@@ -77,6 +85,8 @@ struct Active {
     stored: u64,
     storing: Option<u64>,
     needed: u64,
+    /// The records that the write in flight stores as archiving.
+    failed: Vec<FailedRecord>,
     /// The requests whose acknowledgements are not stored yet.
     waits: VecDeque<(u64, Token)>,
     is_reading: bool,
@@ -109,11 +119,45 @@ pub(super) struct SharePartitions {
     last_load: u64,
     reads: Operations<(ShareKey, u64, Purpose)>,
     events: VecDeque<Event>,
+    dead_letters: DeadLetterWriter,
+    counts: GroupCounts,
 }
 
 impl SharePartitions {
     pub(super) fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
+    }
+
+    pub(super) fn dead_letters(&self) -> &DeadLetterWriter {
+        &self.dead_letters
+    }
+
+    pub(super) fn dead_letters_mut(&mut self) -> &mut DeadLetterWriter {
+        &mut self.dead_letters
+    }
+
+    pub(super) fn counts(&self) -> &GroupCounts {
+        &self.counts
+    }
+
+    /// The group of each share partition with records that are archiving, and their number.
+    pub(super) fn archiving(&self) -> impl Iterator<Item = (&Arc<str>, usize)> {
+        self.entries.iter().filter_map(|(key, entry)| {
+            let Phase::Active(active) = &entry.phase else { return None };
+            (active.window.archiving() > 0).then(|| (&key.group, active.window.archiving()))
+        })
+    }
+
+    /// Ends or runs one attempt to write dead letters. Returns whether there was one.
+    pub(super) fn continue_dead_letters(&mut self, with: &mut Components<'_>) -> bool {
+        let Some((key, written)) = self.dead_letters.poll_ended() else {
+            return self.dead_letters.run_next(with);
+        };
+        if let Some(Entry { phase: Phase::Active(active), .. }) = self.entries.get_mut(&key) {
+            active.window.archive(&written);
+        }
+        self.on_changed(with, &key);
+        true
     }
 
     /// An idle share partition is loaded again. Its group may have been reset or deleted while a
@@ -143,7 +187,7 @@ impl SharePartitions {
         let Some(entry) = self.entries.get_mut(key) else { return };
         entry.sessions.retain(|other| *other != holder);
         if let (Phase::Active(active), true) = (&mut entry.phase, releases) {
-            active.window.release_all(&entry.settings, holder);
+            active.window.release_all(&current(with, key, &entry.settings), holder);
         }
         self.on_changed(with, key);
     }
@@ -164,7 +208,7 @@ impl SharePartitions {
         else {
             return Err(ErrorCode::INVALID_RECORD_STATE);
         };
-        active.window.acknowledge(with.cx.now(), settings, holder, batches)?;
+        active.window.acknowledge(with.cx.now(), &current(with, key, settings), holder, batches)?;
         let must_wait = guard!(ShareAckBeforeWrite, active.stored < active.window.changes());
         if must_wait {
             active.waits.push_back((active.window.changes(), token));
@@ -205,9 +249,8 @@ impl SharePartitions {
         };
         let (partition, leader) =
             with.replicas.hosted_leader(with.image(), Some(key.id)).expect("it was found");
-        active
-            .window
-            .advance_to(with.replicas.remote().log_start(key.id, &leader.log).unwrap_or_default());
+        let start = with.replicas.remote().log_start(key.id, &leader.log).unwrap_or_default();
+        active.window.advance_to(start, &current(with, key, settings));
         let is_compacted = partition.config.cleanup.compact;
         let fetched =
             match Read::plan(leader, is_compacted, &active.window, &entry.settings, demand) {
@@ -291,9 +334,9 @@ impl SharePartitions {
                     );
                     return (key.id, Ok(Fetched::Reading));
                 }
-                active.window.advance_to(
-                    with.replicas.remote().log_start(key.id, &leader.log).unwrap_or_default(),
-                );
+                let start =
+                    with.replicas.remote().log_start(key.id, &leader.log).unwrap_or_default();
+                active.window.advance_to(start, &current(with, &key, settings));
                 Ok(active.acquire(with.cx.now(), settings, demand, |it| {
                     read.acquire_stored(&stored, it)
                 }))
@@ -336,6 +379,9 @@ impl SharePartitions {
             }
             (Phase::Active(active), Ok(_)) => {
                 active.stored = active.storing.take().expect("a write was in flight");
+                let mut failed = std::mem::take(&mut active.failed);
+                failed.retain(|record| active.window.is_archiving(record.offset));
+                self.dead_letters.write(key, failed);
                 while let Some((_, token)) =
                     active.waits.pop_front_if(|(changes, _)| *changes <= active.stored)
                 {
@@ -427,6 +473,7 @@ impl SharePartitions {
     fn unload(&mut self, with: &mut Components<'_>, key: &ShareKey, code: ErrorCode) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         with.persister.cancel(&Requester::Partition(key.clone()));
+        self.dead_letters.remove(with.cx, key);
         let next = if code == ErrorCode::UNKNOWN_SERVER_ERROR {
             Phase::Failed(code)
         } else {
@@ -441,17 +488,19 @@ impl SharePartitions {
     }
 
     pub(super) fn deadline(&self) -> Deadline {
-        self.expiries.first().map(|(at, _)| (*at, "acquisition lock timeout"))
+        let expiry = self.expiries.first().map(|(at, _)| (*at, "acquisition lock timeout"));
+        earliest([expiry, self.dead_letters.deadline()])
     }
 
     pub(super) fn on_timer(&mut self, with: &mut Components<'_>) {
+        self.dead_letters.on_timer(with.cx.now());
         while let Some((_, key)) =
             self.expiries.first().filter(|(at, _)| *at <= with.cx.now()).cloned()
         {
             if let Some(Entry { phase: Phase::Active(active), settings, .. }) =
                 self.entries.get_mut(&key)
             {
-                active.window.expire(with.cx.now(), settings);
+                active.window.expire(with.cx.now(), &current(with, &key, settings));
             }
             self.on_changed(with, &key);
         }
@@ -472,13 +521,15 @@ impl SharePartitions {
         let Some(entry) = self.entries.get_mut(key) else { return };
         let (mut expiry, mut records, mut is_writing) = (None, 0, false);
         if let Phase::Active(active) = &mut entry.phase {
+            self.counts.add(with.cx, &key.group, active.window.take_counts());
             if let Some(state) = active.next_write() {
+                active.failed = active.window.failed_records(&entry.settings, DEAD_LETTERS_MAX);
                 submit(with, key, StateOp::Write(state));
             }
             (expiry, records, is_writing) = (
                 active.window.first_expiry(),
                 active.window.record_count(),
-                active.storing.is_some(),
+                active.storing.is_some() || active.window.archiving() > 0,
             );
         }
         if expiry != entry.expiry {
@@ -570,6 +621,7 @@ impl Entry {
             stored: 0,
             storing: None,
             needed,
+            failed: Vec::new(),
             waits,
             is_reading: false,
         };
@@ -580,6 +632,7 @@ impl Entry {
 impl Active {
     fn is_idle(&self) -> bool {
         self.window.first_expiry().is_none()
+            && self.window.archiving() == 0
             && self.stored == self.window.changes()
             && self.storing.is_none()
             && !self.is_reading
@@ -615,6 +668,14 @@ impl Active {
             batches,
         })
     }
+}
+
+/// `settings`, with whether the group has dead letters now. A lock can expire long after the
+/// group's last request.
+fn current(with: &Components<'_>, key: &ShareKey, settings: &ShareSettings) -> ShareSettings {
+    let image = with.image();
+    let has_topic = dead_letter_topic(image.group_config(&key.group)).is_some();
+    ShareSettings { has_dead_letters: has_topic && image.has_dead_letters(), ..*settings }
 }
 
 fn submit(with: &mut Components<'_>, key: &ShareKey, op: StateOp) {
