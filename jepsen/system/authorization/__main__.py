@@ -1,6 +1,6 @@
 """Sends each API to one node with SASL and the standard authorizer, under many sets of ACLs.
 
-  record            runs Apache Kafka and writes its answers to kafka-4.3.1.jsonl
+  record            runs Apache Kafka and writes its answers to kafka-4.4.0.jsonl
   compare KLAMM     runs klamm with the same properties, and prints how its answers differ
   compare --kafka   does the same with Apache Kafka, which shows that the answers are reproducible
 
@@ -29,7 +29,7 @@ from .session import Body, Node, Probe, Session
 
 HERE = Path(__file__).resolve().parent
 KAFKA = HERE.parent / "kafka" / "node"
-RECORDED = HERE / "kafka-4.3.1.jsonl"
+RECORDED = HERE / "kafka-4.4.0.jsonl"
 DEVIATIONS = HERE / "deviations.txt"
 SERVED_APIS = HERE.parents[2] / "docs" / "reference" / "apis.md"
 PROBES = semantics.PROBES + matrix.PROBES

@@ -152,7 +152,9 @@ def auto_create(session: Session, api: str, version: int, body: Body) -> object:
 
 
 OPERATIONS = {"allowAutoTopicCreation": False, "includeClusterAuthorizedOperations": True, "includeTopicAuthorizedOperations": True}
-add("ApiVersions", [4], "Describe cluster", {"clientSoftwareName": "probe", "clientSoftwareVersion": "1"}, on=BOTH, exchange=api_versions)
+SOFTWARE = {"clientSoftwareName": "probe", "clientSoftwareVersion": "1"}
+add("ApiVersions", (4, 5), "Describe cluster", SOFTWARE, on=BOTH, exchange=api_versions)
+add("ApiVersions for another cluster", [5], "Describe cluster", SOFTWARE | WRONG_CLUSTER | {"nodeId": 1}, on=BOTH, exchange=api_versions)
 add("Metadata", (4, 8, 13), DESCRIBE, {"topics": each([*NAMES, "not valid", "__consumer_offsets"]), **OPERATIONS}, "Describe cluster")
 add("Metadata by id", [13], DESCRIBE, {"topics": with_ids(NAMES, name=None), **OPERATIONS})
 add("Metadata of all topics", [0], DESCRIBE, {"topics": []})
@@ -221,7 +223,7 @@ LEAVE = {"groupId": "$mine", "memberId": "unknown", "members": [{"memberId": "un
 add("LeaveGroup", (0, 5), READ_GROUP, LEAVE, before=fixtures.create_groups)
 add("DescribeGroups", (0, 5, 6), DESCRIBE_GROUP, {"groups": NAMES, "includeAuthorizedOperations": True}, "All group:mine", "All cluster")
 add("ListGroups", (0, 5), DESCRIBE_GROUP, {}, "Read group:other", "Describe cluster", "Describe cluster, deny All group:*")
-add("DeleteGroups", (0, 2), "Delete group:$mine*", {"groupsNames": OWN}, "All cluster", **WITH_GROUPS)
+add("DeleteGroups", (0, 2, 3), "Delete group:$mine*", {"groupsNames": OWN}, "All cluster", **WITH_GROUPS)
 for title, group in (("OffsetDelete", "$mine"), ("OffsetDelete of a missing group", "$mine-missing")):
     add(title, [0], f"Delete group:{group}, {READ}", {"groupId": group, "topics": each(NAMES, partitions=partition())}, **WITH_GROUPS)
 for title, subscription in (("", NAMES[:2]), (" for two topics", EXISTING), (" with a missing topic", ["mine", "other-missing"])):
@@ -257,6 +259,8 @@ add(
     *("Write topic:mine-missing", "All topic:mine*", "Write topic:*", "Read topic:*", "Write txn:*"),
     "Write topic:mine, deny IdempotentWrite cluster",
     "Write topic:mine from 127.0.0.2",
+    *(f"Write topic:mine from {hosts}" for hosts in ("127.0.0.0/8", "10.0.0.0/8")),
+    "Write topic:mine, deny Write topic:mine from 127.0.0.0/8",
     "Write topic:mine, deny Write topic:mine",
     "Write topic:mine, deny All topic:mi*",
     "Write topic:mine, deny Write topic:*",
@@ -273,8 +277,8 @@ additions = functools.partial(fixtures.add_partitions, transactional_id="$mine",
 add("AddPartitionsToTxn", (4, 5), CLUSTER_ACTION, additions, "All txn:*, All topic:*", **WITH_PRODUCER)
 add("AddOffsetsToTxn", (0, 4), f"{WRITE_TXN}, {READ_GROUP}", in_transaction(groupId="$mine"), **WITH_PRODUCER)
 add("EndTxn", (0, 5), WRITE_TXN, in_transaction(committed=True), before=fixtures.begin_transaction)
-OFFSETS = in_transaction(groupId="$mine", topics=each(NAMES, partitions=partition(committedOffset=1)))
-add("TxnOffsetCommit", (0, 5), f"{WRITE_TXN}, {READ_GROUP}, {READ}", OFFSETS, before=fixtures.begin_transaction)
+OFFSETS = in_transaction(groupId="$mine", topics=with_ids(NAMES, partitions=partition(committedOffset=1)))
+add("TxnOffsetCommit", (0, 5, 6), f"{WRITE_TXN}, {READ_GROUP}, {READ}", OFFSETS, before=fixtures.begin_transaction)
 MARKERS = {"markers": [{"producerId": 999999, "topics": each(["mine-missing"], partitionIndexes=[0])}]}
 add(
     "WriteTxnMarkers",
@@ -356,6 +360,7 @@ add("ListPartitionReassignments", [0], DESCRIBE_CLUSTER, {"topics": each(NAMES[:
 UPGRADE = {"featureUpdates": [{"feature": "group.version", "maxVersionLevel": 1}], "validateOnly": True}
 add("UpdateFeatures", (1, 2), ALTER_CLUSTER, UPGRADE, on=BOTH)
 add("UnregisterBroker", [0], ALTER_CLUSTER, {"brokerId": 99}, on=BOTH)
+add("UnregisterController", [0], ALTER_CLUSTER, {"controllerId": 99}, on=BOTH)
 QUORUM = {"topics": each([METADATA_TOPIC], "topicName", partitions=partition())}
 add("DescribeQuorum", (0, 2), DESCRIBE_CLUSTER, QUORUM, on=BOTH)
 VOTER = {**WRONG_CLUSTER, "voterId": 99, "voterDirectoryId": SOME_ID}
@@ -429,7 +434,6 @@ for title, subscription in (("", NAMES[:2]), (" with a missing topic", ["mine", 
     add(f"ShareGroupHeartbeat{title}", [1], f"{READ_GROUP}, {DESCRIBE}", heartbeat, exchange=join_until_assigned, **WITH_SHARE_COORDINATOR)
 SHARE_GROUPS = {"groupIds": [*OWN, "$mine-of-both"], "includeAuthorizedOperations": True}
 add("ShareGroupDescribe", [1], f"{DESCRIBE_OWN_GROUP}, {DESCRIBE}", SHARE_GROUPS, before=fixtures.create_share_consumers)
-# Kafka fails a whole fetch or acknowledgement with an internal error if a topic id is unknown, so these topics exist.
 add("ShareFetch", (1, 2), f"{READ_GROUP}, {READ}", {"names": EXISTING}, before=fixtures.create_share_groups, exchange=acquire_each)
 ACCEPT = [{"firstOffset": 0, "lastOffset": 0, "acknowledgeTypes": [1]}]
 for title, epoch in (("ShareAcknowledge", 1), ("ShareFetch with acknowledgements", -1)):
@@ -484,7 +488,7 @@ def heartbeat_as_member(session: Session, api: str, version: int, body: Body) ->
 
 
 STREAMS_JOIN = f"{READ_GROUP}, {DESCRIBE}"
-add("StreamsGroupHeartbeat", [0], STREAMS_JOIN, fixtures.streams_join("$mine"), exchange=streams_heartbeat)
+add("StreamsGroupHeartbeat", (0, 1), STREAMS_JOIN, fixtures.streams_join("$mine"), exchange=streams_heartbeat)
 add("StreamsGroupHeartbeat of a member", [0], READ_GROUP, fixtures.streams_join("$mine"), exchange=heartbeat_as_member)
 for role, used in fixtures.STREAMS_ROLES.items():
     heartbeat = fixtures.streams_join("$mine", **used)
@@ -505,12 +509,13 @@ add(
 )
 add(
     "StreamsGroupDescribe",
-    [0],
+    (0, 1),
     f"{DESCRIBE_OWN_GROUP}, {DESCRIBE}",
     {"groupIds": [*OWN, *(f"$mine-{role}" for role in fixtures.STREAMS_ROLES)], "includeAuthorizedOperations": True},
     "All group:$mine*, Describe topic:*",
     before=fixtures.create_streams_groups,
 )
+add("StreamsGroupTopologyDescriptionUpdate", [0], READ_GROUP, {"groupId": "$mine", "memberId": "member"})
 
 # Requests between nodes. They name another cluster or an unknown broker, so they change nothing when they are authorized.
 
@@ -534,7 +539,7 @@ def forward(session: Session, api: str, version: int, body: Body) -> object:
 def register_controller(session: Session) -> Body:
     """Kafka accepts any registration, so this probe runs last."""
     listeners = [{"name": "CONTROLLER", "host": HOST, "port": session.node.ports[CONTROLLER], "securityProtocol": 2}]
-    features = [{"name": "metadata.version", "minSupportedVersion": 7, "maxSupportedVersion": 30}]
+    features = [{"name": "metadata.version", "minSupportedVersion": 7, "maxSupportedVersion": 33}]
     return {"controllerId": 99, "incarnationId": SOME_ID, "listeners": listeners, "features": features}
 
 
@@ -560,6 +565,7 @@ add(
     fixtures.new_topics(["$mine"]) | {"validateOnly": True},
     "All cluster",
     f"{CLUSTER_ACTION}, Create topic:$mine from 127.0.0.1 for $client",
+    *(f"{CLUSTER_ACTION}, Create topic:$mine from {hosts} for $client" for hosts in ("127.0.0.2/31", "127.0.0.0/31")),
     on=[CONTROLLER],
     exchange=forward,
 )

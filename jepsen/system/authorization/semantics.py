@@ -57,10 +57,14 @@ def change_during_session(session: Session) -> object:
     return {"full": full, "denied": denied, "allowed again": session.ask("Fetch", 12, sessionId=full["sessionId"], sessionEpoch=2)}
 
 
+# The client is at 127.0.0.1, which is the last address of the second range, and the only one of the third.
+RANGES = ["127.0.0.0/8", "127.0.0.0/31", "127.0.0.1/32", "127.0.0.2/31", "127.9.9.9/8", "0.0.0.0/0", "10.0.0.0/8", "::/0", "::1/128"]
 # No ACL for the user `*` may allow Write: it would let the users of all other cases call InitProducerId.
 PATTERNS = listed(
     *(f"Read topic:{name}" for name in ("$topic", "$topic*", "$top", "$top*", "$topic-2*", "*", "**")),
     *(f"Read topic:$topic from {host}" for host in ("127.0.0.1", "127.0.0.2", "localhost", "127.0.0.*")),
+    *(f"Read topic:$topic from {hosts}" for hosts in RANGES),
+    *(f"All topic:$topic, deny Read topic:$topic from {hosts}" for hosts in RANGES),
     *(f"Read topic:$topic for {user}" for user in ("*", "$someone", "user*")),
     "Read group:$topic, Read txn:$topic",
     "Read topic:$topic, Write topic:$top*, Alter topic:*",
@@ -128,6 +132,9 @@ CHANGES: dict[str, Body] = {
     "host that is not an address": {"host": "not an address"},
     "pattern type MATCH": {"resourcePatternType": MATCH},
 }
+HOSTS = ["10.0.0.0/8", "10.1.2.3/8", "10.0.0.0/33", "10.0.0.0/-1", "10.0.0.0/", "/8", "10.0.0/8", "256.0.0.0/8", "010.0.0.0/08", "*/8"]
+HOSTS += ["10.0.0.0/8/8", "10.0.0.0/255.0.0.0", "2001:db8::/32", "2001:DB8::1/128", "2001:db8::/129", "::ffff:10.0.0.0/104"]
+CHANGES |= {f"host {host}": {"host": host} for host in HOSTS}
 CHANGES |= {f"{name} {label}": {name: code} for name in ENUMS for label, code in (("UNKNOWN", 0), ("ANY", ANY), ("99", 99))}
 add("CreateAcls", create_acls, {"nothing": []} | {name: [VALID, VALID | change] for name, change in CHANGES.items()})
 
@@ -141,6 +148,7 @@ FILTERS: dict[str, list[Body]] = {
     "empty name": [own(resourceNameFilter="")],
     "wildcard name": [own(resourceNameFilter="*")],
     "host": [own(hostFilter="127.0.0.2")],
+    "range of a host": [own(hostFilter="127.0.0.0/8")],
     "wildcard host": [own(hostFilter="*", resourceNameFilter="$topic")],
     "operation Describe": [own(operation=OPERATIONS["Describe"])],
     "operation All": [own(operation=OPERATIONS["All"])],

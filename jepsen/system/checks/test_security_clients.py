@@ -247,7 +247,7 @@ class Jvm(Launcher):
         return self.tool("org.apache.kafka.tools.AclCommand", arguments, login, status)
 
     def configs(self, arguments: str, login: Login = ADMIN, status: int = 0) -> str:
-        return self.tool("kafka.admin.ConfigCommand", arguments, login, status)
+        return self.tool("org.apache.kafka.tools.ConfigCommand", arguments, login, status)
 
 
 def expect_lines(what: str, listing: Callable[[], str], *expected: str) -> None:

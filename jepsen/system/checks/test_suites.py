@@ -59,7 +59,7 @@ def client_data(klamm, folder, port, pytestconfig):
 @limit(120)
 def test_oracle(klamm, folder, port):
     with node(klamm, folder, port, "log.durability=page-cache") as bootstrap:
-        suite("oracle/oracle", "compare", bootstrap, SYSTEM / "oracle/kafka-4.3.1.jsonl")
+        suite("oracle/oracle", "compare", bootstrap, SYSTEM / "oracle/kafka-4.4.0.jsonl")
 
 
 @busy
@@ -126,6 +126,10 @@ def test_wipe(klamm, folder, port):
 @full
 def test_formats(klamm, folder, port):
     suite("clients/formats", klamm, folder / "formats", port)
+
+
+def test_tables():
+    suite("tables/run")
 
 
 @busy

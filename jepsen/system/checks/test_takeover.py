@@ -92,8 +92,8 @@ def switch(workload: Workload, before: state.State, name: str, binary: Path, kil
 )
 def test_takeover(new_cluster, klamm, folder, kafka_version, options, kill, gigabytes):
     """`gigabytes` of bulk data count all replicas."""
-    is_kafka_4 = not kafka_version
-    assert is_kafka_4 or kafka_version.startswith("3.9."), "--kafka-version must be a 3.9 release, such as 3.9.1"
+    is_kafka_4 = not kafka_version or kafka_version >= "4.3"
+    assert is_kafka_4 or kafka_version.startswith("3.9."), "--kafka-version must be a 3.9 release, or one from 4.3 on"
     name = "Kafka in place of klamm" if klamm == harness.KAFKA else "klamm"
     # TLS is slow without the optimizing compiler.
     if gigabytes < 0.2:

@@ -20,9 +20,9 @@ def api_versions(k):
 
 @probe
 def api_versions_each(k):
-    """Versions 0 to 4 answer with the same ranges; v3's features begin at 1 (KIP-1022)."""
+    """Versions 0 to 5 answer with the same ranges; v3's features begin at 1 (KIP-1022)."""
     says = {}
-    for v in range(0, 5):
+    for v in range(0, 6):
         body = {"clientSoftwareName": "oracle", "clientSoftwareVersion": "1"} if v >= 3 else {}
         got = k.ask("ApiVersions", v, **body)
         produce = [a for a in got["apiKeys"] if a["apiKey"] == 0][0]

@@ -1,11 +1,11 @@
-"""Share groups (KIP-932): sessions, acknowledgements, delivery counts and administration."""
+"""Share groups (KIP-932): sessions, acknowledgements, delivery counts, dead letters and administration."""
 
 from typing import Any
 
-from kit import Kit, probe
+from kit import LATEST, Kit, probe
 from probes_groups import commit, listed, new_group
-from probes_groups_kip848 import counted, enter
-from records import batch, describe
+from probes_groups_kip848 import DELETE, configure, counted, enter, know
+from records import batch, describe, records_with_headers
 
 Body = dict[str, Any]
 # First offset, last offset and acknowledgement types.
@@ -210,3 +210,37 @@ def share_and_consumer_group(k: Kit) -> Body:
         "described as a share group": group.describe(consumers),
         "offsets of a consumer group": [group.alter(0, groupId=consumers), group.delete_offsets(groupId=consumers)],
     }
+
+
+def dead_letters(k: Kit, is_copied: bool) -> Body:
+    """Offset 0 is accepted, 1 rejected, 2 released up to the delivery limit, and 3 acknowledged as a gap."""
+    group, topic = Group(k), f"dlq.{k.name('topic')}"
+    enabled = [{"name": "errors.deadletterqueue.group.enable", "value": "true"}]
+    k.ask("CreateTopics", 7, topics=[{"name": topic, "numPartitions": 2, "replicationFactor": 1, "configs": enabled}])
+    k.await_leader(topic, 2)
+    configs = {"errors.deadletterqueue.topic.name": topic, "errors.deadletterqueue.copy.record.enable": str(is_copied).lower()}
+    configs["share.delivery.count.limit"] = "2"
+    configure(k, group.name, **configs)
+    try:
+        # A broker that knows a later topic has applied the configs.
+        know(k, group.name, k.topic())
+        k.produce(group.topic, batch([b"v0", b"v1", None, b"v3"], keys=[b"k0", b"k1", b"k2", b"k3"], headers=[(b"own", b"header")]))
+        a = Session(group)
+        says: Body = {"first": [a.acquire(), a.acknowledge((0, 3, [ACCEPT, REJECT, RELEASE, GAP]))]}
+        k.until(lambda: k.list_offsets(topic, LATEST)["offset"], bool, 5)
+        says["second"] = [a.acquire(), a.acknowledge((2, 2, [RELEASE]))]
+        says["lag"] = k.until(group.lag, lambda lag: lag == 0, 5)
+        says["end offsets"] = [k.list_offsets(topic, LATEST, partition=partition)["offset"] for partition in (0, 1)]
+        says["letters"] = []
+        for _, key, value, headers in records_with_headers(k.fetch(topic)["responses"][0]["partitions"][0]["records"]):
+            texts = [[name.decode(), text.decode()] for name, text in headers]
+            says["letters"].append({"key": key and key.decode(), "value": value and value.decode(), "headers": texts})
+        return says
+    finally:
+        configure(k, group.name, DELETE, **dict.fromkeys(configs))
+
+
+@probe
+def share_dead_letters(k: Kit) -> Body:
+    """The dead letters (KIP-1191) of a rejected record and of one that has reached the delivery count limit."""
+    return {"copied": dead_letters(k, True), "not copied": dead_letters(k, False)}

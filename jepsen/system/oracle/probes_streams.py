@@ -23,6 +23,7 @@ ROLES = ("activeTasks", "standbyTasks", "warmupTasks")
 NO_TASKS: Body = {role: [] for role in ROLES}
 KEYS = ["session.timeout.ms", "heartbeat.interval.ms", "num.standby.replicas", "initial.rebalance.delay.ms", "assignment.interval.ms"]
 CONFIGS = [f"streams.{key}" for key in KEYS]
+NEWER_CONFIGS = [f"streams.{key}" for key in ("acceptable.recovery.lag", "task.offset.interval.ms", "rack.aware.assignment.tags")]
 CONFIGURED: list[str] = []
 
 
@@ -35,7 +36,7 @@ def probe(function: Callable[[Kit], Body]) -> Callable[[Kit], Body]:
             return function(k)
         finally:
             while CONFIGURED:
-                configure(k, CONFIGURED.pop(), DELETE, **dict.fromkeys(CONFIGS))
+                configure(k, CONFIGURED.pop(), DELETE, **dict.fromkeys(CONFIGS + NEWER_CONFIGS))
 
     return kit.probe(run)
 
@@ -60,8 +61,8 @@ def numbers(task_ids: list[Body]) -> set[int]:
 class Group:
     """A group without assignment delays, and a new topic for each of `partitions`. The default topology reads the first topic."""
 
-    def __init__(self, k: Kit, *partitions: int, **configs: str) -> None:
-        self.k, self.name = k, probes_groups.new_group(k)
+    def __init__(self, k: Kit, *partitions: int, version: int = 0, **configs: str) -> None:
+        self.k, self.version, self.name = k, version, probes_groups.new_group(k)
         self.first_epoch: int | None = None
         CONFIGURED.append(self.name)
         configure(k, self.name, **{"streams_initial_rebalance_delay_ms": "0", "streams_assignment_interval_ms": "0"} | configs)
@@ -83,9 +84,9 @@ class Group:
             return f"first{value - self.first_epoch:+}"
         return bool(value) if key == "statusDetail" else value
 
-    def described(self, name: str | None = None) -> Any:
+    def described(self, name: str | None = None, **fields: object) -> Any:
         request = {"groupIds": [self.name if name is None else name], "includeAuthorizedOperations": True}
-        return self.k.ask("StreamsGroupDescribe", 0, **request)["groups"][0]
+        return self.k.ask("StreamsGroupDescribe", self.version, **request | fields)["groups"][0]
 
     def describe(self, name: str | None = None, count_tasks: bool = False) -> Any:
         return self.show(self.described(name), count_tasks=count_tasks)
@@ -116,7 +117,7 @@ class Member:
 
     def send(self, epoch: int, **fields: object) -> Any:
         request = {"groupId": self.group.name, "memberId": self.name, "memberEpoch": epoch, "endpointInformationEpoch": self.endpoint_epoch}
-        response = self.group.k.ask("StreamsGroupHeartbeat", 0, **request | fields)
+        response = self.group.k.ask("StreamsGroupHeartbeat", self.group.version, **request | fields)
         if response.get("errorCode") == 0:
             self.epoch, self.endpoint_epoch = response["memberEpoch"], response["endpointInformationEpoch"]
             self.group.first_epoch = self.group.first_epoch or self.epoch
@@ -171,12 +172,9 @@ def streams_invalid_requests(k: Kit) -> Body:
         "blank group id": {"groupId": " "},
         "empty member id": {"memberId": ""},
         "empty instance id": {"instanceId": ""},
-        "instance id": {"instanceId": "static"},
         "empty rack": {"rackId": ""},
         "no rebalance timeout": {"rebalanceTimeoutMs": -1},
         "no topology": {"topology": None},
-        "task offsets": {"taskOffsets": []},
-        "task end offsets": {"taskEndOffsets": []},
     }
     joins |= {f"null {role}": {role: None} for role in ROLES} | {f"owns {role}": {role: tasks(0)} for role in ROLES}
     says = {f"join, {case}": a.join(**fields) for case, fields in joins.items()}
@@ -189,8 +187,7 @@ def streams_invalid_requests(k: Kit) -> Body:
         "unknown task": {"activeTasks": tasks(2)},
         "negative task": {"activeTasks": tasks(-1)},
         "unknown standby task": {"standbyTasks": tasks(2)},
-        "warm-up task": {"warmupTasks": tasks(0)},
-        "instance id": {"instanceId": "static"},
+        "unknown instance id": {"instanceId": "static"},
     }
     beats |= {f"null {role}": {role: None} for role in ROLES}
     says |= {f"heartbeat, {case}": a.beat(**fields) for case, fields in beats.items()}
@@ -551,7 +548,7 @@ def streams_commits(k: Kit) -> Body:
     producer = Producer.new(k, group.topic, is_v2=True)
 
     def commits(member: str, epoch: int, partition: int = 0) -> Body:
-        transactional = producer.commit_offset(group.name, 2, 5, partition, memberId=member, generationId=epoch)
+        transactional = producer.commit_offset(group.name, 2, 5, partition, memberId=member, generationIdOrMemberEpoch=epoch)
         return {"plain": commit(k, group.name, group.topic, 1, epoch, member, partition=partition), "transactional": code(transactional)}
 
     a.join()
@@ -690,3 +687,51 @@ def streams_group_configs(k: Kit) -> Body:
     configure(k, group.name, DELETE, **dict.fromkeys(CONFIGS))
     know(k, group.name, k.topic())
     return says | {"deleted": [a.beat()["heartbeatIntervalMs"], read(group.name)]}
+
+
+@probe
+def streams_version_1(k: Kit) -> Body:
+    """The recovery lag, reported task offsets, and topology descriptions (KIP-1331) without a plugin that stores them."""
+    group = Group(k, 2, version=1, streams_acceptable_recovery_lag=str(2**40), streams_task_offset_interval_ms="20000")
+    a = Member(group)
+    offsets = [{"subtopologyId": "0", "partition": 0, "offset": 5}]
+
+    def update(**fields: object) -> Any:
+        return k.ask("StreamsGroupTopologyDescriptionUpdate", 0, **{"groupId": group.name, "memberId": "a"} | fields)
+
+    says = {"defaults": Member(Group(k, 1, version=1)).join(), "joined": a.join(taskOffsets=[], taskEndOffsets=[])}
+    says["task offsets"] = a.beat(taskOffsets=offsets, taskEndOffsets=[offsets[0] | {"offset": 9}])
+    says["described"] = group.describe()
+    says["with the topology"] = group.show(group.described(includeTopologyDescription=True))
+    says["unknown group"] = group.described(k.name("missing"), includeTopologyDescription=True)
+    says["update"] = [update(), update(memberId="b"), update(memberId=""), update(groupId=k.name("missing")), update(groupId="")]
+    says["warm-up task"] = a.beat(warmupTasks=tasks(0))
+    group.version = 0
+    return says | {"version 0": a.beat()}
+
+
+@probe
+def streams_client_tags(k: Kit) -> Body:
+    """A member lacks a tag of streams.rack.aware.assignment.tags. Version 0 does not know that status."""
+    says = {}
+    for version in (0, 1):
+        a = Member(Group(k, 1, version=version, streams_rack_aware_assignment_tags="zone,rack"))
+        tags = [{"key": key, "value": "1"} for key in ("zone", "rack")]
+        says[f"v{version}"] = {"one tag": a.join(clientTags=tags[:1]), "again": outcome(a.beat()), "both": outcome(a.beat(clientTags=tags))}
+    return says
+
+
+@probe
+def streams_static_members(k: Kit) -> Body:
+    """A static member keeps its tasks while it is away, and its successor takes them over without a rebalance."""
+    group = Group(k, 2, version=1)
+    a, b, c = (Member(group, name, instanceId="one", processId="process") for name in "abc")
+    says = {"joined": a.join(), "heartbeat": a.beat(instanceId="one"), "instance in use": b.join()}
+    says["other member id"] = [outcome(b.send(epoch, instanceId="one")) for epoch in (a.epoch, LEAVE, STATIC_LEAVE)]
+    says["unknown instance"] = [outcome(a.send(epoch, instanceId="two")) for epoch in (a.epoch, LEAVE, STATIC_LEAVE)]
+    says["away"] = [a.send(STATIC_LEAVE, instanceId="one"), group.describe()]
+    says["replaced"] = [b.join(), b.beat(instanceId="one"), group.describe()]
+    says["former member"] = outcome(a.send(b.epoch, instanceId="one"))
+    b.send(STATIC_LEAVE, instanceId="one")
+    says["replaced by another process"] = [c.join(processId="other"), group.state()]
+    return says | {"left": [c.leave(instanceId="one"), group.state()]}

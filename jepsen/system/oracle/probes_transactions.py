@@ -23,6 +23,7 @@ RETRIABLE = (14, 15, 16, 51)
 # Far above any producer id that the broker has allocated.
 UNUSED_ID = 1 << 40
 PROTOCOLS = {"original": False, "version 2": True}
+GENERATION = "generationIdOrMemberEpoch"
 STATES = ("Empty", "Ongoing", "CompleteCommit", "CompleteAbort")
 
 
@@ -131,7 +132,7 @@ class Producer:
 
     def commit_offset(self, group: str, offset: int, version: int = 3, partition: int = 0, metadata: str = "", **member: Any) -> Body:
         partitions = [{"partitionIndex": partition, "committedOffset": offset, "committedMetadata": metadata}]
-        topics = [{"name": self.topic, "partitions": partitions}]
+        topics = [{"name": self.topic, "topicId": self.k.topic_id(self.topic), "partitions": partitions}]
         return ask(self.k, "TxnOffsetCommit", version, groupId=group, topics=topics, **self.identity(), **member)
 
     def describe(self) -> Body:
@@ -415,10 +416,11 @@ def txn_timeout(k: Kit) -> Body:
 def txn_offset_commit_misuse(k: Kit) -> Body:
     """A wrong identity, and a commit without AddOffsetsToTxn. Version 5 adds the group."""
     group = probes_groups.new_group(k)
-    says = misuse(k, {0: False, 2: False, 3: False, 4: False, 5: True}, lambda producer, version: producer.commit_offset(group, 1, version))
+    versions = {version: version >= 5 for version in (0, 2, 3, 4, 5, 6)}
+    says = misuse(k, versions, lambda producer, version: producer.commit_offset(group, 1, version))
     topic = k.topic()
-    for version in range(6):
-        producer = Producer.new(k, topic, version == 5)
+    for version in range(7):
+        producer = Producer.new(k, topic, version >= 5)
         says[f"v{version}, not added"] = {"code": code(producer.commit_offset(group, 1, version)), "state": producer.state()}
     return says
 
@@ -436,27 +438,44 @@ def txn_offset_commit_members(k: Kit) -> Body:
     probes_groups.commit(k, empty, topic, 1)
     groups["empty"] = (empty, "m", 1)
     for kind, (group, member_id, generation) in groups.items():
-        for version in (3, 5):
-            producer = Producer.new(k, topic, version == 5)
+        for version in (3, 5, 6):
+            producer = Producer.new(k, topic, version >= 5)
             if not producer.is_v2:
                 require(producer.add_offsets(group))
             cases: dict[str, Body] = {
-                "member": {"memberId": member_id, "generationId": generation},
-                "old generation": {"memberId": member_id, "generationId": 0},
-                "future generation": {"memberId": member_id, "generationId": generation + 1},
+                "member": {"memberId": member_id, GENERATION: generation},
+                "old generation": {"memberId": member_id, GENERATION: 0},
+                "future generation": {"memberId": member_id, GENERATION: generation + 1},
                 "no generation": {"memberId": member_id},
-                "unknown member": {"memberId": "nobody", "generationId": generation},
-                "no member id": {"generationId": generation},
-                "unknown instance": {"memberId": member_id, "generationId": generation, "groupInstanceId": "i"},
+                "unknown member": {"memberId": "nobody", GENERATION: generation},
+                "no member id": {GENERATION: generation},
+                "unknown instance": {"memberId": member_id, GENERATION: generation, "groupInstanceId": "i"},
                 "no member": {},
                 "unknown partition": {"partition": 7},
                 "long metadata": {"metadata": "m" * 4097},
             }
             if kind == "unknown":
                 # A commit without a generation would create the group.
-                cases = {name: case for name, case in cases.items() if "generationId" in case}
+                cases = {name: case for name, case in cases.items() if GENERATION in case}
             says[f"{kind}, v{version}"] = {name: code(producer.commit_offset(group, 1, version, **case)) for name, case in cases.items()}
     return says
+
+
+@probe
+def txn_offset_commit_topic_ids(k: Kit) -> Body:
+    """Version 6 names topics by id (KIP-1319)."""
+    producer, group = Producer.new(k, k.topic(), is_v2=True), probes_groups.new_group(k)
+    known, unknown = k.topic_id(producer.topic), "11111111-2222-3333-4444-555555555555"
+
+    def commit(offset: int, *ids: str) -> Body:
+        topics = [{"topicId": each, "partitions": [{"partitionIndex": 0, "committedOffset": offset}]} for each in ids]
+        response = ask(k, "TxnOffsetCommit", 6, groupId=group, topics=topics, **producer.identity())
+        names = {known: "known", unknown: "unknown", "0": "zero"}
+        return {"codes": {names[topic["topicId"]]: code(topic) for topic in response["topics"]}, "state": producer.state()}
+
+    says = {"unknown": commit(1, unknown), "zero": commit(2, "0"), "known": commit(3, known), "both": commit(4, unknown, known)}
+    producer.finish(True)
+    return says | {"committed": fetch_offset(k, group, producer.topic, True)}
 
 
 @probe

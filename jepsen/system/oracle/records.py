@@ -61,12 +61,13 @@ def batch(
     deltas=None,
     at_deltas=None,
     max_at=None,
+    headers=(),
 ):
     """A batch of `values`. `at` is the first timestamp (ms); whatever is given as a keyword may be a lie."""
     deltas = range(len(values)) if deltas is None else deltas
     at_deltas = [0] * len(values) if at_deltas is None else at_deltas
     keys = [None] * len(values) if keys is None else keys
-    body = b"".join(record(d, v, k, t) for d, v, k, t in zip(deltas, values, keys, at_deltas))
+    body = b"".join(record(d, v, k, t, headers) for d, v, k, t in zip(deltas, values, keys, at_deltas))
     if attributes & 7 == 1:
         body = gzip.compress(body)
     tail = struct.pack(
@@ -127,6 +128,20 @@ def varint(data, at):
 
 def records_of(data):
     """(offset, key, value) of every record in uncompressed batches."""
+    return (record[:3] for record in records_with_headers(data))
+
+
+def blobs(data, at, count):
+    parts = []
+    for _ in range(count):
+        size, at = varint(data, at)
+        parts.append(None if size < 0 else data[at : at + size])
+        at += max(size, 0)
+    return parts, at
+
+
+def records_with_headers(data):
+    """(offset, key, value, headers), where each header is a name and a value."""
     at = 0
     while at + 61 <= len(data):
         base, length = struct.unpack(">qi", data[at : at + 12])
@@ -136,11 +151,7 @@ def records_of(data):
             _, here = varint(data, here)
             _, here = varint(data, here + 1)
             delta, here = varint(data, here)
-            parts = []
-            for _ in range(2):
-                size, here = varint(data, here)
-                parts.append(None if size < 0 else data[here : here + size])
-                here += max(size, 0)
-            headers, here = varint(data, here)
-            assert headers == 0, "headers are not read here"
-            yield base + delta, *parts
+            parts, here = blobs(data, here, 2)
+            header_count, here = varint(data, here)
+            headers, here = blobs(data, here, 2 * header_count)
+            yield base + delta, *parts, list(zip(headers[::2], headers[1::2]))

@@ -60,13 +60,17 @@ class Schemas:
         return span(self.request(api)["validVersions"])[1]
 
 
+def reference_version():
+    pom = (Path(__file__).resolve().parent.parent / "kafka/pom.xml").read_text()
+    return re.search(r"<kafka.version>(.*)</kafka.version>", pom)[1]
+
+
 def kafka_jars():
     """The jars fetched by jepsen/system/kafka/env that hold schemas: of the clients' messages, and of the coordinators' records."""
     import os
 
     # Other releases in the cache give some fields other names, so only the release of pom.xml will do.
-    pom = (Path(__file__).resolve().parent.parent / "kafka/pom.xml").read_text()
-    version = re.search(r"<kafka.version>(.*)</kafka.version>", pom)[1]
+    version = reference_version()
     folder = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / f"klamm-ci/kafka-{version}"
     jars = [folder / f"kafka-{name}-{version}.jar" for name in ("clients", "group-coordinator")]
     if not all(jar.exists() for jar in jars):

@@ -25,9 +25,6 @@ STRICTER = {
     "HS256 with a secret in the key set": "whoever can read the key set could issue tokens",
     "nested token": "not supported",
     "claims with a trailing comma": "not JSON",
-} | {
-    f"nothing expected, {claim}": "as in Kafka 4.4, a listener needs an expected issuer and audience"
-    for claim in ("aud (absent)", "aud null", "iss (absent)", 'iss "other"')
 }
 
 CLAIMS: dict[str, list[object]] = {
@@ -205,9 +202,13 @@ def key_sets(pki: Pki, rsa: Key, other: Key) -> Cases:
 
 
 def settings(pki: Pki, rsa: Key) -> Cases:
-    node = listener(pki, [rsa.jwk()], expected_issuer="", expected_audience="")
-    for name, change in variations({"aud": [ABSENT, None, "kafka", [], 1], "iss": [ABSENT, "other", 1, ["a"]]}):
-        yield f"nothing expected, {name}", login(node, rsa.token(claims(**{"aud": ABSENT, **change})))
+    for what, claim in (("audience", "aud"), ("issuer", "iss")):
+        unset, allowed = {f"expected_{what}": ""}, {f"allow_unverified_{what}": "true"}
+        yield f"no expected {what}", login(listener(pki, [rsa.jwk()], **unset), rsa.token(claims(**{claim: ABSENT})))
+        node = listener(pki, [rsa.jwk()], **unset, **allowed)
+        for name, change in variations({"aud": [ABSENT, "other"], "iss": [ABSENT, "other"]}):
+            yield f"unverified {what}, {name}", login(node, rsa.token(claims(**change)))
+        yield f"unverified but expected {what}", login(listener(pki, [rsa.jwk()], **allowed), rsa.token(claims(**{claim: "other"})))
     node = listener(pki, [rsa.jwk()], sub_claim_name="mail", scope_claim_name="scp", clock_skew_seconds="3600")
     for name, change in variations({"mail": [ABSENT, "admin\u2003"], "sub": [ABSENT, 1], "scope": [""], "scp": [""]}):
         yield f"other claim names, {name}", login(node, rsa.token(claims(**{"mail": "b", **change})))

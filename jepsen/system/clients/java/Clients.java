@@ -44,7 +44,7 @@ public class Clients {
         commits();
         administration();
         admin.close();
-        System.out.println("Clients.java ok " + org.apache.kafka.common.utils.AppInfoParser.getVersion());
+        System.out.println("Clients.java ok " + org.apache.kafka.common.utils.internals.AppInfoParser.getVersion());
     }
 
     static void check(String what, boolean fact) {
