@@ -129,7 +129,7 @@ def test_formats(klamm, folder, port):
 
 
 def test_tables():
-    suite("tables/run")
+    suite("tables/compare")
 
 
 @busy

@@ -8,7 +8,7 @@ import org.apache.kafka.server.common.Feature;
 import org.apache.kafka.server.common.MetadataVersion;
 import org.apache.kafka.storage.internals.log.LogConfig;
 
-/** Prints Kafka's error codes, feature levels and config keys for `run`, one per line: a name, a tab and a value. */
+/** Prints Kafka's error codes, feature levels and config keys for `compare`, one per line: a name, a tab and a value. */
 public class Facts {
     public static void main(String[] args) {
         var facts = new TreeMap<String, String>();
