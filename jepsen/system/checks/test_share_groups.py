@@ -10,7 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
+import dead_letters
 import harness
+from application import JVM
 from commands import expect, run
 from harness import CACHE
 
@@ -110,3 +112,39 @@ def test_share_markers(new_cluster, klamm, stack):
         # Less than the lock's duration, after which the broker would find the marker by itself.
         harness.retry("skipping the marker", caught_up, 20)
     print("the group passed 3 markers")
+
+
+def test_dead_letters(new_cluster, klamm):
+    """The Java consumer rejects one record, and releases one up to the delivery limit. An aborted record gets no dead letter."""
+    cluster = new_cluster(count=1)
+    cluster.start_brokers()
+    for key, value in {"auto.offset.reset": "earliest", "isolation.level": "read_committed", "delivery.count.limit": 2}.items():
+        cluster.alter(GROUP_RESOURCE, "workers", f"share.{key}", value)
+    dead_letters.enable(cluster, "workers", [[1]])
+    cluster.create(TOPIC, [[1]])
+    connection = cluster.librdkafka_config()
+    producer = Producer(connection | {"transactional.id": "jobs"})
+    producer.init_transactions(60)
+    for end, values in ((producer.abort_transaction, ["REJECT"]), (producer.commit_transaction, ["ACCEPT", "REJECT", "RELEASE"])):
+        producer.begin_transaction()
+        for value in values:
+            producer.produce(TOPIC, value.encode(), value.lower().encode())
+        producer.flush(60)
+        end(60)
+
+    deliveries = run(JVM, "ShareWorker", cluster.bootstrap, "workers", TOPIC, "4").splitlines()
+    expect(deliveries == ["ACCEPT 1", "REJECT 1", "RELEASE 1", "RELEASE 2"], f"the deliveries are {deliveries}")
+    harness.retry("the dead letters", lambda: harness.require(cluster.end_offset(dead_letters.topic_of("workers")) >= 2, "too few"))
+    letters = sorted(dead_letters.read(connection, "workers", 1))
+    expected = [dead_letters.Letter("workers", TOPIC, 0, offset, value) for offset, value in ((3, b"REJECT"), (4, b"RELEASE"))]
+    expect(letters == expected, f"the dead letters are {letters}")
+
+    for _ in range(2):
+        run(klamm, "group", "redrive", "workers", "-b", cluster.bootstrap)
+
+    def sent_back():
+        found = sorted((each.key(), each.value()) for each in dead_letters.committed_records(connection, TOPIC, 1)[3:])
+        harness.require(found == [(b"reject", b"REJECT"), (b"release", b"RELEASE")], f"two redrives have appended {found}")
+
+    harness.retry("the redrive", sent_back, 10)
+    print("2 records got dead letters, and were sent back once")

@@ -6,9 +6,11 @@ import time
 
 from confluent_kafka import AcknowledgeType, ShareConsumer
 
+import dead_letters
 import word_count
 from cluster import Cluster
-from harness import CheckError, accepted, require, retry
+from dead_letters import Letter
+from harness import SPREAD, CheckError, accepted, require, retry
 from migration_workload import BACKOFFS, PRODUCER
 from security import expect
 from transactions import PARTITIONS
@@ -16,10 +18,11 @@ from transactions import PARTITIONS
 SHARE_GROUP = "share"
 # The first release that enables both by default.
 FIRST_KAFKA_VERSION = (4, 2)
+REJECT_EVERY = 20
 
 
 class ShareReader(threading.Thread):
-    """A librdkafka share consumer that accepts every record, and fails if it gets one whose acknowledgement was confirmed."""
+    """A librdkafka share consumer that accepts or rejects each record by its offset, and fails if a confirmed one is delivered again."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(daemon=True)
@@ -28,6 +31,7 @@ class ShareReader(threading.Thread):
         # Partitions and offsets.
         self.delivered: set[tuple[int, int]] = set()
         self.confirmed: set[tuple[int, int]] = set()
+        self.rejected: set[Letter] = set()
         self.deliveries = 0
         cluster.alter(word_count.GROUP_RESOURCE, SHARE_GROUP, "share.auto.offset.reset", "earliest")
         self._config = cluster.librdkafka_config() | BACKOFFS | {"group.id": SHARE_GROUP, "share.acknowledgement.mode": "explicit"}
@@ -49,7 +53,9 @@ class ShareReader(threading.Thread):
             partition, offset = record = message.partition() or 0, message.offset() or 0
             if record in self.confirmed:
                 raise CheckError(f"words-{partition} offset {offset} was delivered after its acknowledgement had been confirmed")
-            consumer.acknowledge(message, AcknowledgeType.ACCEPT)
+            if is_rejected := offset % REJECT_EVERY == 0:
+                self.rejected.add(Letter(SHARE_GROUP, "words", partition, offset, message.value()))
+            consumer.acknowledge(message, AcknowledgeType.REJECT if is_rejected else AcknowledgeType.ACCEPT)
             records.append(record)
         self.delivered.update(records)
         self.deliveries += len(records)
@@ -63,7 +69,10 @@ class ShareReader(threading.Thread):
 
 
 class Groups:
-    def __init__(self, stack: contextlib.ExitStack, cluster: Cluster) -> None:
+    def __init__(self, stack: contextlib.ExitStack, cluster: Cluster, has_dead_letters: bool) -> None:
+        self._has_dead_letters = has_dead_letters
+        if has_dead_letters:
+            dead_letters.enable(cluster, SHARE_GROUP, SPREAD)
         self._share = ShareReader(cluster)
         self._cluster, connection = cluster, cluster.librdkafka_config()
         java = {"bootstrap.servers": connection["bootstrap.servers"], **BACKOFFS, **cluster.access.java()}
@@ -83,6 +92,21 @@ class Groups:
 
         retry("waiting for the share consumer", attempt, 120)
 
+    def _wait_for_dead_letters(self) -> int:
+        """Each record rejected so far must get one, and no other record. Returns the number of repeats, which a new leader can write."""
+        rejected = self._share.rejected.copy()
+
+        def attempt() -> int:
+            self._share.check()
+            letters = dead_letters.read(self._counter.connection, SHARE_GROUP, len(SPREAD))
+            if wrong := set(letters) - self._share.rejected.copy():
+                raise CheckError(f"{len(wrong)} dead letters match no rejected record, such as {wrong.pop()}")
+            missing = sorted(rejected - set(letters))
+            require(not missing, f"{len(missing)} rejected records have no dead letter, such as {missing[:3]}")
+            return len(letters) - len(set(letters))
+
+        return retry("waiting for the dead letters", attempt, 120) if self._has_dead_letters else 0
+
     def wait_for_progress(self) -> str:
         """Waits until both groups have processed the words produced so far, and returns a summary."""
         started, confirmed = time.monotonic(), len(self._share.confirmed)
@@ -94,6 +118,7 @@ class Groups:
             require(len(self._share.confirmed) > confirmed, "no acknowledgement was confirmed")
 
         retry("waiting for the share consumer", acknowledges, 120)
+        self._wait_for_dead_letters()
         epoch = self._counter.wait_until_stable()["groupEpoch"]
         redeliveries = self._share.deliveries - len(self._share.delivered)
         return f"groups caught up in {time.monotonic() - started:.0f} s (streams group epoch {epoch}, {redeliveries} share redeliveries)"
@@ -120,4 +145,6 @@ class Groups:
         expect("the counts", sink.counts, produced)
         expect("the number of records that the share group got", len(self._share.delivered), produced.total())
         share = f"{self._share.deliveries} share deliveries with {len(self._share.confirmed)} confirmed acknowledgements"
+        if self._has_dead_letters:
+            share += f", {len(self._share.rejected)} dead letters and {self._wait_for_dead_letters()} repeated ones"
         return f"exact counts of {produced.total()} words, {share}"
