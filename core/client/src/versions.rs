@@ -64,6 +64,7 @@ impl Versions {
         let request = ApiVersionsRequest {
             client_software_name: "klamm".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
+            ..Default::default()
         };
         (3, Request::ApiVersions(request))
     }

@@ -1,7 +1,10 @@
 //! Per-group configuration. Names, validation and error messages follow Kafka's `GroupConfig`.
 
+use super::bounded::Bounded;
 use super::consumer_groups::{ConsumerGroups, Timeouts};
+use super::table::GroupKey;
 use super::{Key, Properties, Value, group_keys, table};
+use std::time::Duration;
 
 const SESSION: &str = group_keys::CONSUMER_SESSION_TIMEOUT_MS.name;
 const HEARTBEAT: &str = group_keys::CONSUMER_HEARTBEAT_INTERVAL_MS.name;
@@ -42,7 +45,7 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
     for (name, text) in own {
         let key = key(name).ok_or_else(|| format!("Unknown group config name: {name}"))?;
         let value = key.parse(text)?;
-        if !name.starts_with("consumer.") {
+        if name != SESSION && name != HEARTBEAT {
             continue;
         }
         let (min, max) = if name == SESSION {
@@ -55,12 +58,25 @@ pub fn validate(own: &Properties, groups: &ConsumerGroups) -> Result<(), String>
             return Err(format!("{name} must be in the range {min} to {max} inclusive."));
         }
     }
+    assignment_interval(group_keys::CONSUMER_ASSIGNMENT_INTERVAL_MS).validate(own)?;
+    assignment_interval(group_keys::SHARE_ASSIGNMENT_INTERVAL_MS).validate(own)?;
     let timeouts = timeouts(own, groups.timeouts, groups.min, groups.max);
     if timeouts.session_ms > timeouts.heartbeat_ms {
         Ok(())
     } else {
         Err(format!("{SESSION} must be greater than {HEARTBEAT}"))
     }
+}
+
+/// The maximum is the default of Kafka's `group.*.max.assignment.interval.ms`.
+fn assignment_interval(key: GroupKey<i32>) -> Bounded {
+    Bounded::from_zero(key, key.default_value(), 15_000)
+}
+
+/// The least time between two assignments of a large consumer group with these settings.
+#[must_use]
+pub fn consumer_assignment_interval(own: &Properties) -> Duration {
+    assignment_interval(group_keys::CONSUMER_ASSIGNMENT_INTERVAL_MS).duration_of(own)
 }
 
 /// The timeouts of a group with these settings: its own, or else the broker's. They are clamped to
@@ -111,5 +127,17 @@ mod tests {
             timeouts(&own, groups.timeouts, groups.min, groups.max),
             Timeouts { session_ms: 60_000, heartbeat_ms: 5_000 }
         );
+    }
+
+    #[test]
+    fn an_assignment_interval_is_at_most_15_seconds() {
+        for name in ["consumer.assignment.interval.ms", "share.assignment.interval.ms"] {
+            assert_eq!(verdict(&[(name, "15000")]), Ok(()));
+            let why = format!("{name} must be in the range 0 to 15000 inclusive.");
+            assert_eq!(verdict(&[(name, "15001")]), Err(why));
+        }
+        let own = Properties::from([("consumer.assignment.interval.ms".into(), "500".into())]);
+        assert_eq!(consumer_assignment_interval(&own), Duration::from_millis(500));
+        assert_eq!(consumer_assignment_interval(&Properties::new()), Duration::from_secs(1));
     }
 }

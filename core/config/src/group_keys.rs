@@ -7,6 +7,10 @@ use super::table::table;
 table! {
     for GroupKey;
 
+    /// The least time between two assignments of a consumer group with more than 100 members. At
+    /// most 15000.
+    CONSUMER_ASSIGNMENT_INTERVAL_MS: Int = 1000; valid AtLeast(0);
+        inherits &[keys::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS.key],
     /// The heartbeat interval given to the members of this consumer group.
     CONSUMER_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1);
         inherits &[keys::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.key],
@@ -14,6 +18,9 @@ table! {
     /// group.
     CONSUMER_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1);
         inherits &[keys::GROUP_CONSUMER_SESSION_TIMEOUT_MS.key],
+    /// Has no effect: a share group gets its assignment at the next heartbeat.
+    SHARE_ASSIGNMENT_INTERVAL_MS: Int = 1000; valid AtLeast(0);
+        inherits &[keys::GROUP_SHARE_ASSIGNMENT_INTERVAL_MS.key],
     /// Where a share group starts in a new partition: `latest`, `earliest`, or `by_duration:` and
     /// an ISO 8601 duration such as `PT1H`.
     SHARE_AUTO_OFFSET_RESET: String = "latest",

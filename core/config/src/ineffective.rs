@@ -1,10 +1,14 @@
-//! Log settings that klamm validates and describes as Kafka does, but does not obey. Setting one is
+//! Settings that klamm validates and describes as Kafka does, but does not obey. Setting one is
 //! worth a warning.
 
-use super::{Key, topic_keys};
+use super::{Key, group_keys, topic_keys};
 
-/// Topic configurations, and what happens whatever their value.
-const SETTINGS: [(&Key, &str); 3] = [
+/// Topic and group configurations, and what happens whatever their value.
+const SETTINGS: [(&Key, &str); 4] = [
+    (
+        group_keys::SHARE_ASSIGNMENT_INTERVAL_MS.key,
+        "a share group gets its assignment at the next heartbeat",
+    ),
     (topic_keys::COMPRESSION_LZ4_LEVEL.key, "LZ4 always compresses at its fast level"),
     (
         topic_keys::INDEX_INTERVAL_BYTES.key,
@@ -14,7 +18,7 @@ const SETTINGS: [(&Key, &str); 3] = [
     (topic_keys::PREALLOCATE.key, "a segment file is never longer than its records"),
 ];
 
-/// What happens instead, if `name` is such a topic configuration or the broker property behind one,
+/// What happens instead, if `name` is such a configuration or the broker property behind one,
 /// and `value` is not its default.
 #[must_use]
 pub fn reason(name: &str, value: &str) -> Option<&'static str> {

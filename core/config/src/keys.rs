@@ -1,4 +1,4 @@
-//! Every broker key: those of Kafka 4.3, and klamm's own. `table.rs` describes the syntax.
+//! Every broker key: those of Kafka 4.4, and klamm's own. `table.rs` describes the syntax.
 //!
 //! A key that klamm does not use has Kafka's default and no description. Its type is `String`,
 //! unless tools append to it. It is dynamic if tools set it together with keys that matter.
@@ -329,6 +329,10 @@ table! {
     /// The bytes of a partition between two producer snapshots, with `log.durability=fsync`. Crash
     /// recovery usually begins at the last one.
     LOG_RECOVERY_INTERVAL_BYTES: Long = 16_777_216; valid AtLeast(1),
+    /// The default of `remote.copy.lag.bytes`.
+    LOG_REMOTE_COPY_LAG_BYTES: Long = -1; valid AtLeast(-1); is_dynamic true,
+    /// The default of `remote.copy.lag.ms`.
+    LOG_REMOTE_COPY_LAG_MS: Long = 0; valid AtLeast(-1); is_dynamic true,
     /// The maximum size of a partition before its oldest segments are deleted; -1 means no limit.
     LOG_RETENTION_BYTES: Long = -1; is_dynamic true,
     /// How often logs are checked for segments to delete.
@@ -363,6 +367,9 @@ table! {
     MAX_CONNECTIONS_PER_IP: Int = 2_147_483_647; valid AtLeast(0); is_dynamic true,
     /// Hosts with their own limit in place of `max.connections.per.ip`, as `host:count,...`.
     MAX_CONNECTIONS_PER_IP_OVERRIDES: String = ""; is_dynamic true,
+    /// The maximum decompressed size of one record in a compressed batch, unless its topic sets one.
+    MAX_DECOMPRESSED_MESSAGE_BYTES: Int = 2_147_483_639; valid Between(1, 2_147_483_639);
+        is_dynamic true,
     /// The maximum number of cached fetch sessions.
     MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS: Int = 1000; valid AtLeast(0),
     /// The maximum number of partitions in the cluster; read by the active controller.

@@ -200,6 +200,17 @@ pub struct TieredTopic {
     pub local_retention_ms: Option<i64>,
     /// `None` is unlimited.
     pub local_retention_bytes: Option<u64>,
+    /// `None` if uploads are not delayed.
+    pub copy_lag: Option<CopyLag>,
+}
+
+/// A segment is uploaded once it reaches either lag (KIP-1241). `None` is never reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyLag {
+    /// The age of its newest record.
+    pub ms: Option<i64>,
+    /// The size of the segments after it.
+    pub bytes: Option<u64>,
 }
 
 impl TieredTopic {
@@ -208,6 +219,12 @@ impl TieredTopic {
         let id = RemoteTopicId::of(own)?;
         let (local_ms, total_ms) = limits(BY_TIME, own, layers);
         let (local_bytes, total_bytes) = limits(BY_SIZE, own, layers);
+        let lag = |key, local: i64| match layers.of_topic(key, own) {
+            -1 => local,
+            lag => lag,
+        };
+        let lag_ms = lag(topic_keys::REMOTE_COPY_LAG_MS, local_ms);
+        let lag_bytes = lag(topic_keys::REMOTE_COPY_LAG_BYTES, local_bytes);
         Some(Self {
             id,
             origin: own.get(ORIGIN).and_then(|text| Origin::parse(text)).unwrap_or(Origin::Created),
@@ -215,6 +232,10 @@ impl TieredTopic {
             keeps_all_locally: local_ms == total_ms && local_bytes == total_bytes,
             local_retention_ms: Some(local_ms).filter(|ms| *ms >= 0),
             local_retention_bytes: u64::try_from(local_bytes).ok(),
+            copy_lag: (lag_ms != 0 && lag_bytes != 0).then(|| CopyLag {
+                ms: Some(lag_ms).filter(|ms| *ms > 0),
+                bytes: u64::try_from(lag_bytes).ok(),
+            }),
         })
     }
 }
@@ -283,6 +304,31 @@ pub fn validate(
             ));
         }
     }
+    validate_copy_lags(stored.map(|stored| (stored, layers)), own, layers)
+}
+
+/// Checks that no upload is delayed for longer than the local retention, unless the two values were
+/// the same `before`.
+pub fn validate_copy_lags(
+    before: Option<(&Properties, Layers<'_>)>,
+    own: &Properties,
+    layers: Layers<'_>,
+) -> Result<(), String> {
+    for (key, limit_keys) in
+        [(topic_keys::REMOTE_COPY_LAG_BYTES, BY_SIZE), (topic_keys::REMOTE_COPY_LAG_MS, BY_TIME)]
+    {
+        let values = |(own, layers): (&Properties, Layers<'_>)| {
+            (layers.of_topic(key, own), limits(limit_keys, own, layers).0)
+        };
+        let (lag, local) = values((own, layers));
+        if (0..lag).contains(&local) && before.map(values) != Some((lag, local)) {
+            return Err(format!(
+                "Invalid value {lag} for configuration {key}: Value must not exceed {} (effective \
+                 value: {local})",
+                limit_keys.0
+            ));
+        }
+    }
     Ok(())
 }
 
@@ -332,5 +378,45 @@ impl RemoteConfig {
     /// block.
     pub fn block_bytes(&self) -> u64 {
         (self.segment_bytes / 8).min(1 << 20)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tiered(set: &[(&str, &str)]) -> Properties {
+        let fixed = [(ENABLE, "true"), (ID, "0000000000000001/topics/1-00000001")];
+        fixed.iter().chain(set).map(|(key, value)| ((*key).into(), (*value).into())).collect()
+    }
+
+    #[test]
+    fn a_copy_lag_of_minus_one_is_the_local_retention() {
+        let none = Properties::new();
+        let lag = |set: &[(&str, &str)]| {
+            let topic = TieredTopic::new(&tiered(set), Layers::of_static(&none));
+            topic.expect("it is tiered").copy_lag.map(|lag| (lag.ms, lag.bytes))
+        };
+        let (ms, bytes) = ("remote.copy.lag.ms", "remote.copy.lag.bytes");
+        assert_eq!(lag(&[(bytes, "5")]), None);
+        assert_eq!(lag(&[(ms, "5"), (bytes, "0")]), None);
+        assert_eq!(lag(&[(ms, "5")]), Some((Some(5), None)));
+        assert_eq!(
+            lag(&[(ms, "-1"), ("local.retention.bytes", "7")]),
+            Some((Some(604_800_000), Some(7)))
+        );
+        assert_eq!(lag(&[(ms, "-1"), ("retention.ms", "-1")]), Some((None, None)));
+    }
+
+    #[test]
+    fn a_changed_copy_lag_may_not_exceed_the_local_retention() {
+        let none = Properties::new();
+        let layers = Layers::of_static(&none);
+        let with = |lag| tiered(&[("remote.copy.lag.ms", lag), ("local.retention.ms", "10")]);
+        assert_eq!(validate(false, None, &with("10"), layers), Ok(()));
+        let why = "Invalid value 11 for configuration remote.copy.lag.ms: Value must not exceed \
+                   local.retention.ms (effective value: 10)";
+        assert_eq!(validate(true, Some(&with("10")), &with("11"), layers), Err(why.to_owned()));
+        assert_eq!(validate(true, Some(&with("11")), &with("11"), layers), Ok(()));
     }
 }

@@ -243,7 +243,7 @@ mod tests {
                 assert!(key.default.is_none_or(|text| key.parse(text).is_ok()), "{}", key.name);
             }
         }
-        assert_eq!(topic_keys::ALL.iter().filter(|key| !key.is_internal).count(), 33);
+        assert_eq!(topic_keys::ALL.iter().filter(|key| !key.is_internal).count(), 36);
     }
 
     #[test]

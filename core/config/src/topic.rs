@@ -163,6 +163,8 @@ pub struct TopicConfig {
     pub index_interval_bytes: u32,
     /// The largest batch accepted, in bytes.
     pub max_message_bytes: u32,
+    /// The largest record accepted in a compressed batch, in decompressed bytes.
+    pub max_decompressed_message_bytes: u32,
     /// How far a record's time may lie ahead of the clock, in ms.
     pub timestamp_after_max_ms: i64,
     /// Its limits are `local.retention.*`. They delete no record, so a timestamp in the future does
@@ -224,6 +226,7 @@ impl TopicConfig {
             flush_ms: long(topic_keys::FLUSH_MS),
             index_interval_bytes: size(topic_keys::INDEX_INTERVAL_BYTES),
             max_message_bytes: size(topic_keys::MAX_MESSAGE_BYTES),
+            max_decompressed_message_bytes: size(topic_keys::MAX_DECOMPRESSED_MESSAGE_BYTES),
             timestamp_after_max_ms: long(topic_keys::MESSAGE_TIMESTAMP_AFTER_MAX_MS),
             is_local_tier: false,
             timestamp_before_max_ms: long(topic_keys::MESSAGE_TIMESTAMP_BEFORE_MAX_MS),

@@ -1,4 +1,4 @@
-//! Every topic key of Kafka 4.3, with the types, defaults and valid values that Kafka reports.
+//! Every topic key of Kafka 4.4, with the types, defaults and valid values that Kafka reports.
 //! `table.rs` describes the syntax.
 
 use super::key::Valid::{AtLeast, Between, BetweenOr, Throttled, Words};
@@ -56,6 +56,9 @@ table! {
     /// The maximum time that a record remains ineligible for compaction.
     MAX_COMPACTION_LAG_MS: Long = 9_223_372_036_854_775_807; valid AtLeast(1);
         inherits &[keys::LOG_CLEANER_MAX_COMPACTION_LAG_MS.key],
+    /// The maximum decompressed size of one record in a compressed batch that is produced.
+    MAX_DECOMPRESSED_MESSAGE_BYTES: Int = 2_147_483_639; valid Between(1, 2_147_483_639);
+        inherits &[keys::MAX_DECOMPRESSED_MESSAGE_BYTES.key],
     /// The maximum size of a record batch, after compression.
     MAX_MESSAGE_BYTES: Int = 1_048_588; valid AtLeast(0); inherits &[keys::MESSAGE_MAX_BYTES.key],
     /// How far a record's timestamp may be ahead of the broker's clock.
@@ -77,6 +80,13 @@ table! {
     MIN_INSYNC_REPLICAS: Int = 1; valid AtLeast(1); inherits &[keys::MIN_INSYNC_REPLICAS.key],
     /// Has no effect: a segment file is never longer than its records.
     PREALLOCATE: Boolean = false; inherits &[keys::LOG_PREALLOCATE.key],
+    /// A segment may be uploaded once this many bytes follow it, even before `remote.copy.lag.ms`
+    /// has passed; -1 is `local.retention.bytes`.
+    REMOTE_COPY_LAG_BYTES: Long = -1; valid AtLeast(-1);
+        inherits &[keys::LOG_REMOTE_COPY_LAG_BYTES.key],
+    /// How old the newest record of a segment must be before the segment is uploaded; -1 is
+    /// `local.retention.ms`.
+    REMOTE_COPY_LAG_MS: Long = 0; valid AtLeast(-1); inherits &[keys::LOG_REMOTE_COPY_LAG_MS.key],
     /// Stops the uploads of a tiered topic. What was uploaded stays readable.
     REMOTE_LOG_COPY_DISABLE: Boolean = false,
     /// Must be true to disable tiering, which deletes the uploaded records.

@@ -177,6 +177,9 @@ errors! {
     131 STREAMS_INVALID_TOPOLOGY_EPOCH fatal "the topology epoch is not valid",
     132 STREAMS_TOPOLOGY_FENCED fatal "the topology epoch is stale",
     133 SHARE_SESSION_LIMIT_REACHED retry "there are too many share sessions",
+    134 GROUP_DELETION_FAILED fatal "the group could not be deleted",
+    135 STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED fatal "the topology description could not be updated",
+    136 CONTROLLER_ID_NOT_REGISTERED fatal "the controller id is not registered",
 }
 
 impl ErrorCode {
@@ -227,7 +230,7 @@ mod tests {
     #[test]
     fn error_codes_are_consecutive_and_uniquely_named() {
         let numbers: Vec<i16> = ErrorCode::ALL.iter().map(|e| e.0).collect();
-        assert_eq!(numbers, (-1..=133).collect::<Vec<_>>());
+        assert_eq!(numbers, (-1..=136).collect::<Vec<_>>());
         let mut names: Vec<_> = ErrorCode::ALL.iter().map(|e| e.name()).collect();
         names.sort_unstable();
         names.dedup();

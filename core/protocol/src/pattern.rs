@@ -4,6 +4,8 @@
 //! The syntax is that of RE2, without Unicode classes. A lazy DFA of bounded size matches them, so
 //! a name takes one step per character.
 
+mod re2;
+
 use regex_automata::hybrid::dfa::{Cache, DFA};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_automata::{Anchored, Input};
@@ -44,9 +46,7 @@ impl Matcher {
         share: usize,
         cache_clears: Option<usize>,
     ) -> Result<Self, String> {
-        // No topic name has a character beyond ASCII, or DEL; without Unicode the parser accepts
-        // only the latter in a class.
-        let ascii = unquoted(expression).replace(|c: char| !c.is_ascii(), "\x7f");
+        let ascii = re2::translate(expression)?;
         let parsed =
             regex_syntax::ParserBuilder::new().unicode(false).utf8(false).build().parse(&ascii);
         // The last line has the reason; those before it repeat the expression.
@@ -87,27 +87,6 @@ impl Matcher {
     }
 }
 
-/// Writes `\Q…\E` out, which is what Java's `Pattern.quote` makes of a name.
-fn unquoted(expression: &str) -> String {
-    let mut plain = String::new();
-    let mut rest = expression;
-    while let Some(at) = rest.find('\\') {
-        let (before, escape) = rest.split_at(at);
-        plain.push_str(before);
-        if let Some(quoted) = escape.strip_prefix("\\Q") {
-            let (text, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-            plain.push_str(&regex_syntax::escape(text));
-            rest = after;
-        } else {
-            // The next character is part of the escape, even if it is another backslash.
-            let end = escape.char_indices().nth(2).map_or(escape.len(), |(end, _)| end);
-            plain.push_str(&escape[..end]);
-            rest = &escape[end..];
-        }
-    }
-    plain + rest
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,6 +113,51 @@ mod tests {
     }
 
     #[test]
+    fn what_only_re2_accepts_has_its_meaning() {
+        for (expression, matched, other) in [
+            (r"orders[\w-.]*", "orders-a.b", "orders/"),
+            ("orders[^[]*", "orders-1", "orders["),
+            ("orders-{env}", "orders-{env}", "orders-env"),
+            (r"orders-\d{,3}", "orders-1{,3}", "orders-1"),
+            ("a{01}", "a{01}", "a"),
+            ("a{ 2}", "a{ 2}", "aa"),
+            ("a{2,}?b{1,2}", "aaabb", "abb"),
+            ("[a&&b]", "&", "c"),
+            ("[a~~a]", "a", "b"),
+            ("[]a-]", "]", "b"),
+            ("[+--]", ",", "."),
+            ("[[:^alpha:]]", "1", "a"),
+            (r"\<a\>\_", "<a>_", "a_"),
+            (r"\101\x42\x{43}\0", "ABC\0", "ABC"),
+            ("(?P<1st>a)(?i:b)", "aB", "AB"),
+        ] {
+            assert!(is_match(expression, matched) && !is_match(expression, other), "{expression}");
+        }
+    }
+
+    #[test]
+    fn what_re2_refuses_is_refused() {
+        for (expression, why) in [
+            ("orders.*+", "invalid nested repetition operator"),
+            ("a{2}{3}", "invalid nested repetition operator"),
+            ("a*??", "invalid nested repetition operator"),
+            ("a{1001}", "a repetition count exceeds 1000"),
+            ("orders[_--].*", "invalid character class range"),
+            ("[[:nope:]]", "unknown character class name"),
+            ("[a", "unclosed character class"),
+            (r"[a-\d]", "invalid escape sequence"),
+            (r"[\b]", "invalid escape sequence"),
+            (r"\u0041", "invalid escape sequence"),
+            (r"\x4", "invalid escape sequence"),
+            ("(?x)a", "unsupported group syntax or flag"),
+            ("(?<=a)b", "invalid or repeated group name"),
+            ("(?P<n>a)(?P<n>b)", "invalid or repeated group name"),
+        ] {
+            assert_eq!(compile(expression).err().as_deref(), Some(why), "{expression}");
+        }
+    }
+
+    #[test]
     fn an_expression_must_match_the_whole_name() {
         assert!(is_match("ba.*", "bar") && !is_match("ba.*", "a.bar") && !is_match("ba", "bar"));
         assert!(is_match("a|b", "b") && !is_match("a|b", "ab"));
@@ -152,7 +176,7 @@ mod tests {
     fn a_quoted_name_is_matched_literally() {
         assert!(is_match(r"\Qa.b\E.*", "a.b-c") && !is_match(r"\Qa.b\E.*", "axb-c"));
         assert!(is_match(r"x|\Qa.b", "a.b") && is_match(r"a\.b\Q\E", "a.b"));
-        assert_eq!(unquoted(r"\\Qa\\E\d"), r"\\Qa\\E\d", "a backslash, and letters");
+        assert!(is_match(r"\\Qa\\E\d", r"\Qa\E1"), "a backslash, and letters");
     }
 
     #[test]

@@ -421,6 +421,8 @@ mutants! {
     CleanPastLso = "clean-past-lso",
     /// An allowing ACL wins over a denying one.
     DenyIgnored = "deny-ignored",
+    /// The address range in an ACL is read as a literal host, so it matches no client.
+    AclRangeAsLiteral = "acl-range-as-literal",
     /// A metadata snapshot omits the ACLs.
     SnapshotForgetsAcls = "snapshot-forgets-acls",
     /// A restarted node authorizes requests before it has caught up with the metadata log

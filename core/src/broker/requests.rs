@@ -333,6 +333,9 @@ impl Broker {
             Request::UnregisterBroker(body) => {
                 self.plan(token, |planner| planner.unregister_broker(&body))
             }
+            Request::UnregisterController(body) => {
+                self.plan(token, |planner| planner.unregister_controller(&body))
+            }
             Request::AlterPartition(body) => {
                 controller.handle_alter_partition(cx, metadata, replicas, token, &body)
             }

@@ -127,6 +127,7 @@ fn api_versions_does_not_list_own_apis() {
     let request = ApiVersionsRequest {
         client_software_name: "test".to_owned(),
         client_software_version: "1".to_owned(),
+        ..Default::default()
     };
     let Response::ApiVersions(response) =
         respond(&mut start(RecoveredNode::default()), request.into())

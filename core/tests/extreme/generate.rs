@@ -218,7 +218,10 @@ impl Generator {
             }
             Request::DescribeGroups(r) => g.list(&mut r.groups, |g, id| *id = g.name("g")),
             Request::ListGroups(r) => g.list(&mut r.states_filter, |g, state| *state = g.name("Empty")),
-            Request::ApiVersions(r) => (r.client_software_name, r.client_software_version) = (g.name("a"), g.name("1")),
+            Request::ApiVersions(r) => {
+                (r.client_software_name, r.client_software_version) = (g.name("a"), g.name("1"));
+                if g.rng.random() { (r.cluster_id, r.node_id) = (Some(g.name("the-cluster")), BrokerId(g.number())) }
+            }
             Request::CreateTopics(r) => {
                 r.validate_only = g.rng.random();
                 g.list(&mut r.topics, |g, t| {
@@ -332,6 +335,7 @@ impl Generator {
             }
             Request::BrokerHeartbeat(r) => { r.broker_id = BrokerId(2); g.list(&mut r.offline_log_dirs, |g, dir| *dir = Uuid(g.rng.random())) }
             Request::UnregisterBroker(r) => r.broker_id = BrokerId(g.pick(&[i32::MIN, 2, i32::MAX])),
+            Request::UnregisterController(r) => r.controller_id = BrokerId(g.pick(&[i32::MIN, 1, 2, i32::MAX])),
             Request::AllocateProducerIds(r) => (r.broker_id, r.broker_epoch) = (BrokerId(g.number()), g.number().into()),
             Request::ConsumerGroupHeartbeat(r) => {
                 (r.group_id, r.member_id, r.rebalance_timeout_ms) = (g.name("consumers"), g.name("m"), i32::MAX);
@@ -345,7 +349,7 @@ impl Generator {
             Request::GetTelemetrySubscriptions(r) => r.client_instance_id = g.topic_id(),
             Request::PushTelemetry(r) => {
                 (r.client_instance_id, r.subscription_id, r.terminating) = (g.topic_id(), g.number(), g.rng.random());
-                (r.compression_type, r.metrics) = (g.pick(&[i8::MIN, 0, 4, 12]), g.metadata());
+                (r.compression_type, r.metrics.0) = (g.pick(&[i8::MIN, 0, 4, 12]), g.metadata());
             }
             Request::ShareGroupHeartbeat(r) => {
                 (r.group_id, r.member_id, r.rack_id) = (g.name("workers"), g.name("m"), g.filter("rack"));
@@ -431,7 +435,7 @@ impl Generator {
             Request::TxnOffsetCommit(r) => {
                 ((r.transactional_id, r.producer_id, r.producer_epoch), r.group_id) = (g.producer(), g.name("offsets"));
                 g.list(&mut r.topics, |g, t| {
-                    t.name = g.name("t");
+                    (t.name, t.topic_id) = (g.name("t"), g.topic_id());
                     g.list(&mut t.partitions, |g, p| (p.partition_index, p.committed_metadata) = (g.index(), Some("m".repeat(g.length(4096)))));
                 });
             }
@@ -492,7 +496,7 @@ fn empty(api: ApiKey) -> Request {
         DescribeQuorum AlterPartition UpdateFeatures Envelope FetchSnapshot DescribeCluster BrokerRegistration BrokerHeartbeat
         UnregisterBroker AllocateProducerIds ConsumerGroupHeartbeat ConsumerGroupDescribe ControllerRegistration AssignReplicasToDirs
         ListConfigResources DescribeTopicPartitions AddRaftVoter RemoveRaftVoter UpdateRaftVoter GetTelemetrySubscriptions PushTelemetry
-        AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslHandshake
+        UnregisterController AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslHandshake
         SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas
         DescribeUserScramCredentials AlterUserScramCredentials DescribeProducers DescribeTransactions ListTransactions
         StreamsGroupHeartbeat StreamsGroupDescribe

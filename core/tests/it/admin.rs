@@ -462,7 +462,7 @@ fn describe_configs_reports_the_source_of_each_value() {
         ("num.io.threads", "8"),
     ]);
     create(&mut bench, "t", 1);
-    assert_eq!(describe(&mut bench, 2, "t").configs.len(), 33);
+    assert_eq!(describe(&mut bench, 2, "t").configs.len(), 36);
     assert_eq!(setting(&mut bench, "t", "segment.bytes"), ("1073741824".to_owned(), 4));
     // Like Kafka 4.3.1, it shows the hours from the file by their value, without a source.
     assert_eq!(setting(&mut bench, "t", "retention.ms"), ("604800000".to_owned(), 5));
@@ -623,6 +623,7 @@ fn versions_and_features_are_advertised() {
     let named = |name: &str| ApiVersionsRequest {
         client_software_name: name.to_owned(),
         client_software_version: "1.0".to_owned(),
+        ..Default::default()
     };
     let response = answer!(ApiVersions, bench.ask(3, named("a-client")));
     let range = |key| {
@@ -639,8 +640,8 @@ fn versions_and_features_are_advertised() {
         [
             ("eligible.leader.replicas.version", 1),
             ("group.version", 1),
-            ("metadata.version", 30),
-            ("share.version", 1),
+            ("metadata.version", 33),
+            ("share.version", 2),
             ("streams.version", 1),
             ("transaction.version", 2),
             ("kraft.version", 1)

@@ -291,6 +291,7 @@ fn api_versions_lists_the_apis_of_its_listener() {
     let named = || ApiVersionsRequest {
         client_software_name: "a".to_owned(),
         client_software_version: "1".to_owned(),
+        ..Default::default()
     };
     let of_clients = answer!(ApiVersions, bench.ask(4, named()));
     let of_nodes = answer!(ApiVersions, bench.ask_by(NODE, 4, named()));

@@ -97,7 +97,8 @@ fn delete_groups_has_one_result_for_a_repeated_denied_group() {
         response.results,
         [DeletableGroupResult {
             group_id: DENIED.into(),
-            error_code: E::GROUP_AUTHORIZATION_FAILED
+            error_code: E::GROUP_AUTHORIZATION_FAILED,
+            ..Default::default()
         }]
     );
 }

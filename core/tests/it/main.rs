@@ -5,6 +5,7 @@ mod bench;
 mod clocks;
 mod cluster;
 mod disk_space;
+mod features;
 mod frames;
 mod gauges;
 mod group_acls;

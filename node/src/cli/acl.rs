@@ -23,7 +23,7 @@ Examples:
   klamm acl add --allow alice --producer --topic orders
   klamm acl add --allow bob --consumer --topic orders --group billing
   klamm acl add --allow carol --operation read,describe --topic team-a. --prefixed
-  klamm acl add --deny '*' --host 10.0.0.7 --operation all --topic '*'
+  klamm acl add --deny '*' --host 10.0.7.0/24 --operation all --topic '*'
   klamm acl list --topic orders
   klamm acl remove --allow bob --consumer --topic orders --group billing
 

@@ -406,8 +406,10 @@ impl Dev {
         };
         let voters: Vec<Voter> = (1..=self.controllers()).map(voter).collect();
         let now = Clock::new().now().wall;
-        let bootstrap =
-            files.map(Files::users).transpose()?.map(|users| bootstrap_checkpoint(users, now));
+        let bootstrap = files
+            .map(Files::users)
+            .transpose()?
+            .map(|users| bootstrap_checkpoint(&Default::default(), users, now));
         for config in configs {
             let plan = initial_voters::plan(
                 config,

@@ -4,7 +4,10 @@
 use super::failure::Problems;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
+use clap::builder::Resettable;
 use clap::{Args, FromArgMatches as _};
+use klamm_metadata::controller::features::METADATA_FEATURE;
+use klamm_metadata::controller::releases::{InitialLevels, metadata_version_of};
 use klamm_metadata::controller::security::bootstrap_checkpoint;
 use klamm_net::config::given::Given;
 use klamm_net::config::{self, Config, Loaded, environment};
@@ -26,6 +29,8 @@ Examples:
                         replaced disk
   klamm format --add-scram 'SCRAM-SHA-512=[name=admin,password=PASSWORD]' server.properties
                                                      also create the first user
+  klamm format --release-version 4.3 server.properties
+                                                     a cluster that Kafka 4.3 can also run
 
   klamm format --cluster-id ID --initial-controllers 1@a:9093:DIR1,2@b:9093:DIR2,3@c:9093:DIR3 \
                         server.properties
@@ -39,21 +44,28 @@ Formatting gives a directory a new directory id, so that a wiped disk is not mis
 pub(super) struct Format {
     /// Cluster id, the same on all nodes [default: the id in already formatted directories, or a
     /// new one]
-    #[arg(long, value_name = "ID")]
+    #[arg(short = 't', long, value_name = "ID")]
     cluster_id: Option<String>,
     /// Initial controllers, the same list on all nodes: id@host:port:directory-id,...
-    #[arg(long, value_name = "LIST", conflicts_with_all = ["standalone", "no_initial_controllers"])]
+    #[arg(short = 'I', long, value_name = "LIST", conflicts_with_all = ["standalone", "no_initial_controllers"])]
     initial_controllers: Option<String>,
     /// Make this node the only initial controller (the default if the configuration names no other)
-    #[arg(long, conflicts_with = "no_initial_controllers")]
+    #[arg(short = 's', long, conflicts_with = "no_initial_controllers")]
     standalone: bool,
     /// Join a quorum that is formatted separately, found through
     /// `controller.quorum.bootstrap.servers`
-    #[arg(long)]
+    #[arg(short = 'N', long)]
     no_initial_controllers: bool,
     /// Skip directories that are already formatted
-    #[arg(long)]
+    #[arg(short = 'g', long)]
     ignore_formatted: bool,
+    /// Start a new cluster with the feature levels of this Kafka release, such as 4.3; use the same
+    /// on all controllers [default: the latest]
+    #[arg(short = 'r', long, value_name = "RELEASE", value_parser = metadata_version_of)]
+    release_version: Option<i16>,
+    /// Start a new cluster with this feature level; may be repeated
+    #[arg(short = 'f', long, value_name = "FEATURE=LEVEL", value_parser = feature_level)]
+    feature: Vec<(String, i16)>,
     /// Create a user with the cluster: MECHANISM=[name=NAME,password=PASSWORD]. May be repeated;
     /// use the same on all controllers
     #[arg(short = 'S', long, value_name = "CREDENTIAL")]
@@ -65,14 +77,24 @@ pub(super) struct Format {
     #[arg(long)]
     strict: bool,
     /// Properties file, in the format of Kafka's server.properties
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "config")]
+    file: Option<PathBuf>,
+    /// The properties file, as kafka-storage takes it
+    #[arg(short = 'c', long, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
+}
+
+fn feature_level(text: &str) -> Result<(String, i16), &'static str> {
+    let parsed = text.split_once('=').and_then(|(name, level)| Some((name, level.parse().ok()?)));
+    parsed
+        .map(|(name, level)| (name.to_owned(), level))
+        .ok_or("expected a feature, `=` and a number")
 }
 
 impl Format {
     pub(super) fn run(&self) -> Result<()> {
         let Loaded { config, warnings } =
-            load(Some(&self.file), &self.options, self.strict, |_| {})?;
+            load(self.file.as_ref().or(self.config.as_ref()), &self.options, self.strict, |_| {})?;
         warnings.iter().for_each(|line| eprintln!("klamm: warning: {line}"));
         self.apply(&config)
     }
@@ -87,8 +109,9 @@ impl Format {
         let command = Self::augment_args(
             clap::Command::new("klamm container --format-only").no_binary_name(true),
         );
-        let command =
-            command.mut_arg("file", |file| file.required(false).default_value("-").hide(true));
+        let command = command
+            .mut_arg("file", |file| file.required_unless_present(Resettable::Reset).hide(true));
+        let command = command.mut_arg("config", |config| config.hide(true));
         let format = Self::from_arg_matches(&command.get_matches_from(options))
             .unwrap_or_else(|error| error.exit());
         Self { cluster_id: format.cluster_id.or(cluster_id), ..format }
@@ -151,7 +174,8 @@ impl Format {
         Ok(())
     }
 
-    /// The checkpoint with the users of `--add-scram`, if there are any.
+    /// The checkpoint with the chosen feature levels and the users of `--add-scram`, if there are
+    /// any.
     fn bootstrap(&self, config: &Config) -> Result<Option<Bytes>> {
         let users = self
             .add_scram
@@ -164,7 +188,12 @@ impl Format {
                 "klamm: warning: --add-scram has no effect on a node that is not a controller"
             );
         }
-        Ok((!users.is_empty()).then(|| bootstrap_checkpoint(users, Clock::new().now().wall)))
+        let release = self.release_version.map(|level| (METADATA_FEATURE, level));
+        let features = self.feature.iter().map(|(name, level)| (name.as_str(), *level));
+        let chosen: Vec<_> = release.into_iter().chain(features).collect();
+        let levels = InitialLevels::new(&chosen).map_err(|why| anyhow!("--feature: {why}"))?;
+        Ok((!users.is_empty() || !chosen.is_empty())
+            .then(|| bootstrap_checkpoint(&levels, users, Clock::new().now().wall)))
     }
 
     /// The id of `--cluster-id`, or else that of the formatted directories, or else a new one.
@@ -223,4 +252,23 @@ pub(super) fn load(
     fallbacks(&mut given);
     let loaded = if is_strict { config::read_strictly(given) } else { config::read(given) };
     Ok(loaded.map_err(Problems)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_short_options_of_kafka_storage_are_accepted() {
+        let line = "format -t=ID -r=4.3-IV0 -c=a.properties -g -N -f share.version=0";
+        let matches = Format::augment_args(clap::Command::new("format"))
+            .try_get_matches_from(line.split(' '))
+            .expect("it is valid");
+        let format = Format::from_arg_matches(&matches).expect("it is valid");
+        assert_eq!((format.cluster_id.as_deref(), format.release_version), (Some("ID"), Some(30)));
+        assert_eq!((format.file, format.config), (None, Some("a.properties".into())));
+        assert_eq!(format.feature, [("share.version".to_owned(), 0)]);
+        assert!(format.ignore_formatted && format.no_initial_controllers);
+        assert_eq!(Format::with_options(None, &["-r4.4".to_owned()]).release_version, Some(33));
+    }
 }

@@ -1,8 +1,8 @@
 //! Finds out whether a node runs klamm or Apache Kafka, from its `ApiVersions` response.
 
 use anyhow::Result;
-use klamm_metadata::controller::bootstrap::METADATA_VERSION;
 use klamm_metadata::controller::features::METADATA_FEATURE;
+use klamm_metadata::controller::releases::RELEASES;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::wire::api::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
@@ -11,9 +11,6 @@ use std::fmt;
 /// `CreateDelegationToken` and `DescribeDelegationToken`. Every listener of Kafka has one of them,
 /// and klamm has neither.
 const KAFKA_APIS: [i16; 2] = [38, 41];
-/// The newest `metadata.version` of each Kafka release that klamm can run beside.
-const RELEASES: [(i16, &str); 5] =
-    [(21, "3.9"), (25, "4.0"), (27, "4.1"), (29, "4.2"), (METADATA_VERSION, "4.3")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Program {
@@ -41,9 +38,9 @@ impl Program {
 
     pub(super) fn is_supported(self) -> bool {
         self == Self::Klamm
-            || RELEASES.iter().any(|(metadata_version, _)| {
-                self == Self::Kafka { metadata_version: *metadata_version }
-            })
+            || RELEASES
+                .iter()
+                .any(|(_, levels)| self == Self::Kafka { metadata_version: *levels.end() })
     }
 }
 
@@ -51,16 +48,19 @@ pub(super) fn request() -> ApiVersionsRequest {
     ApiVersionsRequest {
         client_software_name: "klamm".into(),
         client_software_version: env!("CARGO_PKG_VERSION").into(),
+        ..Default::default()
     }
 }
 
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::Kafka { metadata_version } = *self else { return f.write_str("klamm") };
-        match RELEASES.iter().find(|(newest, _)| *newest >= metadata_version) {
-            None => f.write_str("Kafka 4.4 or newer"),
-            Some(_) if metadata_version < RELEASES[0].0 => f.write_str("Kafka 3.8 or older"),
-            Some((_, release)) => write!(f, "Kafka {release}"),
+        match RELEASES.iter().find(|(_, levels)| *levels.end() >= metadata_version) {
+            None => f.write_str("Kafka 4.5 or newer"),
+            Some(_) if metadata_version < *RELEASES[0].1.start() => {
+                f.write_str("Kafka 3.8 or older")
+            }
+            Some((release, _)) => write!(f, "Kafka {release}"),
         }
     }
 }
@@ -71,14 +71,15 @@ mod tests {
 
     #[test]
     fn a_release_is_named_by_its_newest_metadata_version() {
-        let named = [20, 21, 30, 31]
+        let named = [20, 21, 30, 33, 34]
             .map(|metadata_version| Program::Kafka { metadata_version })
             .map(|it| (it.to_string(), it.is_supported()));
         let expected = [
             ("Kafka 3.8 or older", false),
             ("Kafka 3.9", true),
             ("Kafka 4.3", true),
-            ("Kafka 4.4 or newer", false),
+            ("Kafka 4.4", true),
+            ("Kafka 4.5 or newer", false),
         ];
         assert_eq!(named, expected.map(|(name, is_supported)| (name.to_owned(), is_supported)));
     }

@@ -168,7 +168,11 @@ async fn an_open_offset_commit_blocks_no_group_and_is_ignored_once_aborted() {
         group_id: "billing".to_owned(),
         producer_id: ProducerId(0),
         producer_epoch: ProducerEpoch(0),
-        topics: vec![TxnOffsetCommitRequestTopic { name: "words".to_owned(), partitions }],
+        topics: vec![TxnOffsetCommitRequestTopic {
+            name: "words".to_owned(),
+            partitions,
+            ..Default::default()
+        }],
         ..Default::default()
     };
     let response = Admin::new(Vec::new()).send_to(&address(&broker), request.into(), 5).await;

@@ -157,6 +157,7 @@ async fn a_static_quorum_becomes_dynamic_and_stays_so() {
         let request = ApiVersionsRequest {
             client_software_name: "a".to_owned(),
             client_software_version: "1".to_owned(),
+            ..Default::default()
         };
         let Response::ApiVersions(response) = ask(address, 4, request.into()).await else {
             panic!("another response")

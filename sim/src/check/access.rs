@@ -7,6 +7,7 @@
 
 use super::producer_ids::Call;
 use super::quotas::{Quotas, Transfer, Usage};
+use crate::plan::security::CLIENT_RANGE;
 use crate::plan::security::{BATCH_BYTES, user_of};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -43,7 +44,8 @@ impl State {
         let of_topic = || self.acls.values().filter(applies);
         let has = |permission: Permission, operations: &[Operation]| {
             let own = of_topic().filter(|acl| {
-                acl.host == "*" && ["*", user].contains(&acl.principal.trim_start_matches("User:"))
+                ["*", CLIENT_RANGE].contains(&acl.host.as_str())
+                    && ["*", user].contains(&acl.principal.trim_start_matches("User:"))
             });
             own.filter(|acl| acl.permission_type == permission.0)
                 .any(|acl| operations.contains(&Operation(acl.operation)))

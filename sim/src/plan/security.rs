@@ -19,6 +19,8 @@ pub(crate) const FIRST_USER: u32 = 661;
 /// Clients from here on connect to controllers, with a certificate of one of `USERS`.
 pub(crate) const FIRST_CONTROLLER_USER: u32 = 665;
 const CLIENTS_END: u32 = 680;
+/// The addresses of all clients, on both tiers.
+pub(crate) const CLIENT_RANGE: &str = "10.0.0.0/8";
 pub(crate) const USERS: [&str; 2] = ["ann", "bob"];
 /// The topics that ACLs are about. They never exist, so that no other client is affected.
 pub(crate) const TOPICS: [&str; 3] = ["secured-a", "secured-ab", "secured-b"];

@@ -128,6 +128,7 @@ impl Coordinator {
             results.push(DeletableGroupResult {
                 group_id,
                 error_code: outcome.err().unwrap_or(ErrorCode::NONE),
+                ..Default::default()
             });
         }
         let response = DeleteGroupsResponse { results, ..DeleteGroupsResponse::default() };

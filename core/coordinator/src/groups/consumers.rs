@@ -109,11 +109,12 @@ impl Coordinator {
         let group_id = body.group_id.clone();
         let heartbeat = self.read_heartbeat(caller, body);
         let ctx = self.context_for(now, &group_id, topics);
+        let interval = group::consumer_assignment_interval(topics.group_config(&group_id));
         let mut events = Vec::new();
         let mut upgraded = None;
         let (changes, result) = match self.group_entry(at, &group_id) {
             Some(GroupEntry { group: AnyGroup::Consumer(group), .. }) => {
-                group.plan_heartbeat(&heartbeat, ctx)?
+                group.plan_heartbeat(&heartbeat, interval, ctx)?
             }
             Some(entry)
                 if heartbeat.epoch == JOIN
@@ -123,10 +124,10 @@ impl Coordinator {
                 probe!("a group without members became a consumer group");
                 events.push(Event::Group { group: group_id.clone(), value: None });
                 let generation = entry.classic().map_or(0, ClassicGroup::generation);
-                consumer::Group::after(generation).plan_heartbeat(&heartbeat, ctx)?
+                consumer::Group::after(generation).plan_heartbeat(&heartbeat, interval, ctx)?
             }
             None if heartbeat.epoch == JOIN => {
-                consumer::Group::default().plan_heartbeat(&heartbeat, ctx)?
+                consumer::Group::default().plan_heartbeat(&heartbeat, interval, ctx)?
             }
             Some(GroupEntry { group: AnyGroup::Classic(classic), .. })
                 if heartbeat.epoch == JOIN =>
@@ -137,7 +138,7 @@ impl Coordinator {
                 // parsed.
                 let more = consumers.bytes(&group_id).saturating_sub(classic.bytes());
                 self.check_capacity(at, &group_id, Growth::Members(more))?;
-                upgraded.insert(consumers).plan_heartbeat(&heartbeat, ctx)?
+                upgraded.insert(consumers).plan_heartbeat(&heartbeat, interval, ctx)?
             }
             Some(_) => return Err(not_a_consumer_group(&group_id)),
             None => return Err(group_not_found(&group_id)),

@@ -27,6 +27,7 @@ use klamm_protocol::wire::api::join_group::JoinGroupRequest;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
 use rand::RngExt as _;
+use std::time::Duration;
 
 /// The maximum metadata size of a classic member of a consumer group. Kafka does not write a larger
 /// record with its default `message.max.bytes`.
@@ -166,7 +167,7 @@ impl Coordinator {
         };
         let ctx = self.context_for(now, &body.group_id, topics);
         let (changes, HeartbeatResult { member, epoch, .. }) = consumers
-            .plan_heartbeat(&heartbeat, ctx)
+            .plan_heartbeat(&heartbeat, Duration::ZERO, ctx)
             .map_err(|rejection| refuse(rejection.error))?;
         let growth = consumers.growth(&body.group_id, &changes);
         self.admit(now, at, &body.group_id, growth)

@@ -19,9 +19,11 @@ use klamm_protocol::wire::api::txn_offset_commit::{
 use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::records::marker::Marker;
 
-/// The version of `OffsetCommit` whose rules apply: topics have names, and members of both
-/// protocols may commit.
-const COMMIT_VERSION: i16 = 9;
+/// The version of `OffsetCommit` whose rules apply. Members of both protocols may commit, and from
+/// version 6 topics have ids.
+fn commit_version(version: i16) -> i16 {
+    if version >= 6 { 10 } else { 9 }
+}
 
 impl Coordinator {
     /// `TxnOffsetCommit`. `verified` is the outcome of the check with the transaction coordinator.
@@ -35,13 +37,12 @@ impl Coordinator {
     ) {
         let identity =
             Identity { id: body.producer_id, epoch: body.producer_epoch, sequence: Sequence(0) };
-        let body = as_offset_commit(body);
+        let (version, body) = (commit_version(caller.version), as_offset_commit(body));
         self.clean_up_group(now, &body.group_id);
-        let validated = self
-            .active_partition(&body.group_id)
-            .and_then(|at| verified.and_then(|()| self.validate_transactional_commit(at, &body)));
-        let (mut response, events) =
-            self.plan_commits(now, COMMIT_VERSION, &body, validated, topics);
+        let validated = self.active_partition(&body.group_id).and_then(|at| {
+            verified.and_then(|()| self.validate_transactional_commit(at, version, &body))
+        });
+        let (mut response, events) = self.plan_commits(now, version, &body, validated, topics);
         let mut needs = None;
         if let Ok(at) = validated
             && !events.is_empty()
@@ -62,6 +63,7 @@ impl Coordinator {
         }
         let topics = response.topics.into_iter().map(|topic| TxnOffsetCommitResponseTopic {
             name: topic.name,
+            topic_id: topic.topic_id,
             partitions: (topic.partitions.iter())
                 .map(|p| TxnOffsetCommitResponsePartition {
                     partition_index: p.partition_index,
@@ -85,12 +87,13 @@ impl Coordinator {
     fn validate_transactional_commit(
         &self,
         at: PartitionIndex,
+        version: i16,
         body: &OffsetCommitRequest,
     ) -> Result<PartitionIndex, ErrorCode> {
         let is_anonymous = body.generation_id_or_member_epoch < 0
             && body.member_id.is_empty()
             && body.group_instance_id.is_none();
-        match self.validate_commit(COMMIT_VERSION, body) {
+        match self.validate_commit(version, body) {
             Err(ErrorCode::UNKNOWN_MEMBER_ID) if is_anonymous => Ok(at),
             Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(at),
             outcome => outcome,
@@ -132,7 +135,7 @@ fn as_offset_commit(body: TxnOffsetCommitRequest) -> OffsetCommitRequest {
     let topic = |topic: TxnOffsetCommitRequestTopic| OffsetCommitRequestTopic {
         name: topic.name,
         partitions: topic.partitions.into_iter().map(partition).collect(),
-        ..Default::default()
+        topic_id: topic.topic_id,
     };
     OffsetCommitRequest {
         group_id: body.group_id,
@@ -147,7 +150,7 @@ fn as_offset_commit(body: TxnOffsetCommitRequest) -> OffsetCommitRequest {
 /// Maps an error to one that clients of this `TxnOffsetCommit` version understand.
 fn error_for_version(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
-        ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH => {
+        ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH if version < 6 => {
             ErrorCode::ILLEGAL_GENERATION
         }
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < 2 => {

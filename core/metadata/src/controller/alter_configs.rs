@@ -408,6 +408,7 @@ impl Planner<'_> {
         }
         self.check_tiered_defaults(layers).map_err(invalid)?;
         let none = Properties::new();
+        remote::validate_copy_lags(Some((&none, with(before))), &none, layers).map_err(invalid)?;
         if topic::lags(&none, with(before)) != topic::lags(&none, layers) {
             topic::validate_lags(&none, layers).map_err(invalid)?;
         }

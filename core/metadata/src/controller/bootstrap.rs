@@ -8,8 +8,10 @@ use klamm_protocol::wire::api::allocate_producer_ids::{
 };
 use klamm_protocol::wire::records::metadata::ProducerIdsRecord;
 
-/// The `metadata.version` of the records that klamm writes: Kafka's 4.3-IV0.
-pub const METADATA_VERSION: i16 = 30;
+/// The highest `metadata.version`, and the default of a new cluster: Kafka's 4.4-IV2.
+pub const METADATA_VERSION: i16 = 33;
+/// The lowest `metadata.version` that has the directory ids which klamm writes: 3.7-IV2.
+pub const METADATA_VERSION_OF_DIRECTORIES: i16 = 17;
 /// The lowest `metadata.version` that klamm reads: 3.3-IV3, as in Kafka 4.
 pub(crate) const METADATA_VERSION_MIN: i16 = 7;
 /// Producer ids in a block (Kafka's `ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`).

@@ -3,9 +3,10 @@
 //! Source: Kafka's `FeatureControlManager` and `ActivationRecordsGenerator`.
 
 use super::bootstrap::{METADATA_VERSION, METADATA_VERSION_MIN};
-use super::image::{ELR_FEATURE, GROUP_FEATURE, Resource, SHARE_FEATURE, STREAMS_FEATURE};
+use super::image::{ELR_FEATURE, GROUP_FEATURE, Image, Resource, SHARE_FEATURE, STREAMS_FEATURE};
 use super::plan::{ApiError, Plan, Planner, outcome};
 use super::record::Record;
+use super::releases::InitialLevels;
 use klamm_config::keys;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::api_versions::TRANSACTION_FEATURE;
@@ -21,7 +22,11 @@ pub const METADATA_FEATURE: &str = "metadata.version";
 /// control records, not in the image.
 pub const KRAFT_FEATURE: &str = "kraft.version";
 /// `eligible.leader.replicas.version` 1 needs 4.0-IV1. Earlier records have no ELR fields.
-const METADATA_VERSION_OF_ELR: i16 = 23;
+pub(super) const METADATA_VERSION_OF_ELR: i16 = 23;
+/// The host of a new ACL may be an address range from 4.4-IV1 (KIP-1276).
+pub(super) const METADATA_VERSION_OF_ACL_RANGES: i16 = 32;
+/// A controller can be unregistered from 4.4-IV2 (KIP-1312).
+pub(super) const METADATA_VERSION_OF_UNREGISTER_CONTROLLER: i16 = 33;
 /// The number of in-sync replicas that an acknowledgement needs.
 pub(super) const MIN_ISR: &str = keys::MIN_INSYNC_REPLICAS.name;
 
@@ -31,7 +36,7 @@ pub const SUPPORTED: &[(&str, i16, i16)] = &[
     (ELR_FEATURE, 0, 1),
     (GROUP_FEATURE, 0, 1),
     (METADATA_FEATURE, METADATA_VERSION_MIN, METADATA_VERSION),
-    (SHARE_FEATURE, 0, 1),
+    (SHARE_FEATURE, 0, 2),
     (STREAMS_FEATURE, 0, 1),
     (TRANSACTION_FEATURE, 0, 2),
 ];
@@ -116,22 +121,26 @@ impl Direction {
     }
 }
 
+impl Image {
+    /// The finalized `metadata.version`, or 0 before the cluster has one.
+    pub fn metadata_version(&self) -> i16 {
+        self.features().get(METADATA_FEATURE).copied().unwrap_or(0)
+    }
+
+    /// Whether share groups may have dead-letter topics (KIP-1191).
+    pub fn has_dead_letters(&self) -> bool {
+        self.features().get(SHARE_FEATURE).is_some_and(|level| *level >= 2)
+    }
+}
+
 impl Planner<'_> {
-    /// The first records of a newly active controller: the initial feature levels, if the cluster
-    /// has none.
-    pub fn activate(&mut self) -> Vec<Record> {
-        if !self.image.features().is_empty() {
-            return Vec::new();
+    /// The first records of a new cluster: its feature levels.
+    pub fn activate(&mut self, levels: &InitialLevels) -> Vec<Record> {
+        let enabled = levels.iter().filter(|(_, feature_level)| *feature_level > 0);
+        let mut records: Vec<Record> = enabled.map(|(name, it)| level(name, it)).collect();
+        if levels.get(ELR_FEATURE) > 0 {
+            records.extend(self.unify_min_isr());
         }
-        let mut records = vec![
-            level(METADATA_FEATURE, METADATA_VERSION),
-            level(ELR_FEATURE, 1),
-            level(GROUP_FEATURE, 1),
-            level(SHARE_FEATURE, 1),
-            level(STREAMS_FEATURE, 1),
-            level(TRANSACTION_FEATURE, 2),
-        ];
-        records.extend(self.unify_min_isr());
         records
     }
 
@@ -222,8 +231,7 @@ impl Planner<'_> {
         }
         let metadata =
             all.iter().find(|u| u.feature == METADATA_FEATURE).map(|u| u.max_version_level);
-        let metadata =
-            metadata.or_else(|| self.image.features().get(METADATA_FEATURE).copied()).unwrap_or(0);
+        let metadata = metadata.unwrap_or(self.image.metadata_version());
         if name == ELR_FEATURE && wanted > 0 && metadata < METADATA_VERSION_OF_ELR {
             return reject(format!(
                 "{name} could not be set to {wanted} because it depends on {METADATA_FEATURE} \
@@ -326,7 +334,7 @@ fn unsupported_reason(
     }
 }
 
-fn level(name: &str, feature_level: i16) -> Record {
+pub(super) fn level(name: &str, feature_level: i16) -> Record {
     Record::FeatureLevel(FeatureLevelRecord { name: name.to_owned(), feature_level })
 }
 

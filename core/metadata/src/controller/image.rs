@@ -344,6 +344,9 @@ impl Image {
             Record::UnfenceBroker(record) => self.fence(record.id, record.epoch, false),
             Record::ClearElr(record) => Ok(self.clear_elr(&record.topic_name)),
             Record::RegisterController(record) => Ok(self.register_controller(record)),
+            Record::UnregisterController(record) => {
+                self.unregister_controller(record.controller_id)
+            }
             Record::NoOp(record) if !record.klamm_handovers.is_empty() => {
                 Ok(Change::HandoversRequested { leaderships: record.klamm_handovers.clone() })
             }
@@ -436,6 +439,15 @@ impl Image {
         };
         self.controllers.insert(record.controller_id, registration);
         Change::Other
+    }
+
+    fn unregister_controller(&mut self, id: BrokerId) -> Result<Change, ReplayError> {
+        match self.controllers.remove(&id) {
+            Some(_) => Ok(Change::Other),
+            None => {
+                replay_error(format!("cannot unregister controller {id}: it is not registered"))
+            }
+        }
     }
 
     fn change_registration(

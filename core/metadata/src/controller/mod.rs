@@ -46,6 +46,7 @@ mod reassign;
 pub mod record;
 mod register;
 mod registration;
+pub mod releases;
 mod repair;
 mod replication_defaults;
 mod resource;

@@ -11,8 +11,7 @@ pub use klamm_protocol::wire::records::metadata::MetadataRecord as Record;
 /// The maximum uncompressed size of the records in one batch of the metadata log.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 
-/// The record version to write at `metadata.version` 4.3-IV0: the lowest that has all of the
-/// record's fields.
+/// The version to write for a record: the lowest that has all of its fields.
 fn version(record: &Record) -> i16 {
     match record {
         Record::RegisterBroker(_) => 3,
@@ -36,6 +35,7 @@ fn version(record: &Record) -> i16 {
         | Record::EndTransaction(_)
         | Record::AbortTransaction(_)
         | Record::RegisterController(_)
+        | Record::UnregisterController(_)
         | Record::ClearElr(_)
         | Record::UserScramCredential(_)
         | Record::RemoveUserScramCredential(_)

@@ -1,7 +1,8 @@
-//! Plans broker and controller registration, and broker unregistration. Source: Kafka's
+//! Plans the registration and unregistration of brokers and controllers. Source: Kafka's
 //! `ClusterControlManager` (KIP-631, KIP-919, KIP-966).
 
 use super::draft::{Draft, directory};
+use super::features::METADATA_VERSION_OF_UNREGISTER_CONTROLLER;
 use super::image::Registration;
 use super::plan::{Plan, Planner};
 use super::record::Record;
@@ -17,9 +18,12 @@ use klamm_protocol::wire::api::controller_registration::{
 use klamm_protocol::wire::api::unregister_broker::{
     UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
+use klamm_protocol::wire::api::unregister_controller::{
+    UnregisterControllerRequest, UnregisterControllerResponse,
+};
 use klamm_protocol::wire::records::metadata::{
     BrokerEndpoint, BrokerFeature, ControllerEndpoint, ControllerFeature, RegisterBrokerRecord,
-    RegisterControllerRecord, UnregisterBrokerRecord,
+    RegisterControllerRecord, UnregisterBrokerRecord, UnregisterControllerRecord,
 };
 use klamm_protocol::{guard, probe, required};
 
@@ -198,6 +202,32 @@ impl Planner<'_> {
             records: vec![Record::RegisterController(record)],
             response: ControllerRegistrationResponse::default(),
         }
+    }
+
+    /// Plans the removal of a controller's registration. A controller that runs registers again.
+    pub fn unregister_controller(
+        &mut self,
+        request: &UnregisterControllerRequest,
+    ) -> Plan<UnregisterControllerResponse> {
+        let controller_id = request.controller_id;
+        let (error_code, message) = if controller_id == self.config.id {
+            (ErrorCode::INVALID_REQUEST, "The active controller cannot be unregistered.".to_owned())
+        } else if self.image.metadata_version() < METADATA_VERSION_OF_UNREGISTER_CONTROLLER {
+            let why = "Unregistering a controller needs metadata.version 4.4-IV2 or later.";
+            (ErrorCode::UNSUPPORTED_VERSION, why.to_owned())
+        } else if !self.image.controllers().contains_key(&controller_id) {
+            let why = format!("Controller ID {controller_id} is not currently registered.");
+            (ErrorCode::CONTROLLER_ID_NOT_REGISTERED, why)
+        } else {
+            let record = Record::UnregisterController(UnregisterControllerRecord { controller_id });
+            return Plan { records: vec![record], response: Default::default() };
+        };
+        let response = UnregisterControllerResponse {
+            error_code,
+            error_message: Some(message),
+            ..Default::default()
+        };
+        Plan { records: Vec::new(), response }
     }
 }
 

@@ -1,9 +1,12 @@
 //! Access control lists, indexed by resource pattern. Source: KIP-290 and KIP-801.
 
+use ipnet::IpNet;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Uuid;
+use klamm_protocol::mutant;
 use klamm_protocol::wire::records::security::AccessControlEntryRecord;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -72,6 +75,15 @@ impl PatternType {
     pub const MATCH: Self = Self(2);
 }
 
+/// Reads a range in CIDR notation, such as `10.0.0.0/8` (KIP-1276). A range of IPv4-mapped
+/// addresses is invalid, because those clients count as IPv4 clients.
+#[must_use]
+pub fn address_range(host: &str) -> Option<IpNet> {
+    let (address, length) = host.split_once('/')?;
+    let address = address.parse::<IpAddr>().ok().filter(|it| *it == it.to_canonical())?;
+    IpNet::new(address, length.parse().ok().filter(|_| !length.starts_with('+'))?).ok()
+}
+
 /// One ACL. The fields are in sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Acl {
@@ -83,7 +95,7 @@ pub struct Acl {
     pub name: String,
     /// Such as `User:alice`, or [`EVERYONE`].
     pub principal: String,
-    /// An IP address, or [`WILDCARD`].
+    /// An IP address, an [`address_range`], or [`WILDCARD`].
     pub host: String,
     /// The operation.
     pub operation: Operation,
@@ -117,6 +129,27 @@ impl Acl {
             operation: self.operation.0,
             permission_type: self.permission.0,
         }
+    }
+
+    /// Whether klamm knows its resource type and its pattern type.
+    pub(super) fn has_known_pattern(&self) -> bool {
+        ResourceType::KNOWN.contains(&self.resource) && PatternType::KNOWN.contains(&self.pattern)
+    }
+
+    /// Whether it applies to a client with this canonical address. A host name applies to none, as
+    /// in Kafka. If klamm cannot tell, only a denial applies.
+    pub(super) fn applies_to_host(&self, ip: IpAddr) -> bool {
+        let is_denial = self.permission != Permission::ALLOW;
+        if self.host.contains('/') {
+            mutant!(AclRangeAsLiteral, return false);
+            return address_range(&self.host).map_or(is_denial, |range| range.contains(&ip));
+        }
+        // Kafka also compares the zone of an IPv6 address, which klamm does not keep.
+        let address = match self.host.split_once('%') {
+            Some((address, _)) if is_denial => address,
+            _ => &self.host,
+        };
+        self.host == WILDCARD || address.parse().is_ok_and(|it: IpAddr| it.to_canonical() == ip)
     }
 
     pub(crate) fn text_bytes(&self) -> usize {
@@ -157,6 +190,8 @@ pub struct Acls {
     by_id: BTreeMap<Uuid, Arc<Acl>>,
     by_pattern: SortedMap<(ResourceType, PatternType), ByName>,
     fingerprint: u64,
+    /// The number of ACLs without a known pattern.
+    unknown: usize,
 }
 
 impl Acls {
@@ -188,6 +223,7 @@ impl Acls {
     /// The id must be unused.
     pub(super) fn insert(&mut self, id: Uuid, acl: Acl) {
         self.toggle_fingerprint(id);
+        self.unknown += usize::from(!acl.has_known_pattern());
         let entries = self
             .by_pattern
             .entry((acl.resource, acl.pattern))
@@ -202,6 +238,7 @@ impl Acls {
     pub(super) fn remove(&mut self, id: Uuid) -> Option<Arc<Acl>> {
         let entry = (self.by_id.remove(&id)?, id);
         self.toggle_fingerprint(id);
+        self.unknown -= usize::from(!entry.0.has_known_pattern());
         let kind = (entry.0.resource, entry.0.pattern);
         let name = entry.0.name.as_bytes();
         let names = self.by_pattern.get_mut(&kind).expect("every ACL is indexed");
@@ -239,6 +276,20 @@ impl Acls {
             .flat_map(|names| prefixes(names, name.as_bytes()));
         let wildcard = if name == WILDCARD { None } else { literal(WILDCARD) };
         literal(name).into_iter().chain(wildcard).chain(prefixed)
+    }
+
+    /// The patterns of an unknown type, or for an unknown kind of resource. They may apply to any
+    /// resource of this kind.
+    pub(super) fn unknown_patterns(
+        &self,
+        resource: ResourceType,
+    ) -> impl Iterator<Item = &Entries> {
+        let may_apply = move |(other, pattern): (ResourceType, PatternType)| {
+            !ResourceType::KNOWN.contains(&other)
+                || (other == resource && !PatternType::KNOWN.contains(&pattern))
+        };
+        let kinds = (self.unknown > 0).then(|| self.by_pattern.iter()).into_iter().flatten();
+        kinds.filter(move |(kind, _)| may_apply(**kind)).flat_map(|(_, names)| names.values())
     }
 
     /// Every pattern of a kind of resource.

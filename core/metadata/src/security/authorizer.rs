@@ -4,12 +4,10 @@
 use super::Identity;
 use super::acl::{
     Acl, Acls, CLUSTER_NAME, EVERYONE, Entries, Operation, PatternType, Permission, ResourceType,
-    WILDCARD,
 };
 use super::policy::{Policy, Registered};
 use klamm_config::{Properties, keys};
 use klamm_protocol::mutant;
-use std::net::IpAddr;
 
 /// The key that enables authorization.
 pub const AUTHORIZER: &str = keys::AUTHORIZER_CLASS_NAME.name;
@@ -134,14 +132,14 @@ impl Authorizer {
         }
         let mut has_acls = false;
         let mut is_allowed = false;
-        for entries in acls.applying_to(resource, name) {
+        for entries in acls.applying_to(resource, name).chain(acls.unknown_patterns(resource)) {
             has_acls = true;
             for acl in of_identity(entries, identity).filter(|acl| covers(acl, operation)) {
                 if acl.permission != Permission::ALLOW {
                     mutant!(DenyIgnored, continue);
                     return false;
                 }
-                is_allowed = true;
+                is_allowed |= acl.has_known_pattern();
             }
         }
         if has_acls { is_allowed } else { policy.allows_by_default() }
@@ -194,14 +192,11 @@ fn of_identity<'a>(entries: &'a Entries, identity: &'a Identity) -> impl Iterato
             .map(|(acl, _)| &**acl)
             .take_while(move |acl| acl.principal == principal)
     };
-    let is_host = |acl: &&Acl| {
-        acl.host == WILDCARD
-            || acl.host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical() == identity.ip())
-    };
+    let is_host = |acl: &&Acl| acl.applies_to_host(identity.ip());
     of_principal(identity.principal()).chain(of_principal(EVERYONE)).filter(is_host)
 }
 
-/// Only allowing ACLs imply other operations.
+/// Only allowing ACLs imply other operations. The denial of an unknown operation covers all.
 fn covers(acl: &Acl, operation: Operation) -> bool {
     let is_implied = match operation {
         Operation::DESCRIBE => {
@@ -213,13 +208,18 @@ fn covers(acl: &Acl, operation: Operation) -> bool {
     };
     acl.operation == operation
         || acl.operation == Operation::ALL
-        || (is_implied && acl.permission == Permission::ALLOW)
+        || if acl.permission == Permission::ALLOW {
+            is_implied
+        } else {
+            !Operation::KNOWN.contains(&acl.operation)
+        }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use klamm_protocol::id::Uuid;
+    use klamm_protocol::probe::{Mutation, activate};
     use proptest::prelude::*;
 
     fn acl() -> impl Strategy<Value = Acl> {
@@ -240,6 +240,82 @@ mod tests {
                 permission: Permission(permission),
             },
         )
+    }
+
+    fn for_everyone(permission: Permission, host: &str) -> Acl {
+        Acl {
+            resource: ResourceType::TOPIC,
+            pattern: PatternType::LITERAL,
+            name: "t".to_owned(),
+            principal: EVERYONE.to_owned(),
+            host: host.to_owned(),
+            operation: Operation::READ,
+            permission,
+        }
+    }
+
+    /// Whether a client at `ip` may read the topic `t`, which is open unless it has an ACL.
+    fn may_read(all: &[Acl], ip: &str) -> bool {
+        let mut acls = Acls::default();
+        (0..).zip(all).for_each(|(id, acl)| acls.insert(Uuid([id; 16]), acl.clone()));
+        let fixed = [(AUTHORIZER, STANDARD_AUTHORIZER), (ALLOW_EVERYONE, "true")];
+        let fixed = fixed.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let identity = Identity::user("a", ip.parse().expect("an address"));
+        Authorizer::new(&fixed).allows(&acls, &identity, Operation::READ, ResourceType::TOPIC, "t")
+    }
+
+    #[test]
+    fn a_range_applies_to_exactly_its_addresses() {
+        let test = || {
+            for (host, ip, applies) in [
+                ("10.0.0.0/24", "10.0.0.0", true),
+                ("10.0.0.0/24", "10.0.0.255", true),
+                ("10.0.0.0/24", "10.0.1.0", false),
+                ("10.0.0.9/24", "10.0.0.1", true),
+                ("10.0.0.1/32", "10.0.0.1", true),
+                ("10.0.0.0/24", "::ffff:10.0.0.1", true),
+                ("0.0.0.0/0", "::1", false),
+                ("::/0", "10.0.0.1", false),
+                ("2001:db8::/32", "2001:db8:ffff::1", true),
+                ("2001:db8::/32", "2001:db9::", false),
+                ("localhost", "127.0.0.1", false),
+            ] {
+                assert_eq!(
+                    may_read(&[for_everyone(Permission::ALLOW, host)], ip),
+                    applies,
+                    "{host}"
+                );
+                let all =
+                    [for_everyone(Permission::ALLOW, "*"), for_everyone(Permission::DENY, host)];
+                assert_eq!(may_read(&all, ip), !applies, "{host}");
+            }
+        };
+        test();
+        activate(Some(Mutation::AclRangeAsLiteral));
+        let outcome = std::panic::catch_unwind(test);
+        activate(None);
+        assert!(outcome.is_err(), "the mutant was not caught");
+    }
+
+    #[test]
+    fn an_acl_that_cannot_be_interpreted_denies_but_never_allows() {
+        let changes: [fn(Acl) -> Acl; 7] = [
+            |acl| Acl { host: "010.0.0.0/8".to_owned(), ..acl },
+            |acl| Acl { host: "fe80::/129".to_owned(), ..acl },
+            |acl| Acl { host: "::ffff:10.0.0.0/104".to_owned(), ..acl },
+            |acl| Acl { host: "fe80:0:0:0:0:0:0:1%2".to_owned(), ..acl },
+            |acl| Acl { operation: Operation(99), ..acl },
+            |acl| Acl { pattern: PatternType(9), name: ".*".to_owned(), ..acl },
+            |acl| Acl { resource: ResourceType(99), ..acl },
+        ];
+        let allow = || for_everyone(Permission::ALLOW, "*");
+        for change in changes {
+            let denial = change(for_everyone(Permission::DENY, "*"));
+            assert!(!may_read(&[allow(), denial.clone()], "fe80::1"), "{denial:?}");
+            assert!(!may_read(&[change(allow())], "fe80::1"), "{denial:?}");
+            assert!(may_read(&[allow(), change(allow())], "fe80::1"), "{denial:?}");
+        }
+        assert!(!may_read(&[allow(), for_everyone(Permission(9), "*")], "fe80::1"));
     }
 
     proptest! {

@@ -163,7 +163,7 @@ macro_rules! apis {
     };
 }
 
-// Versions as in Kafka 4.3. InitProducerId 6 is unstable there: not offered unless
+// Versions as in Kafka 4.4. InitProducerId 6 is unstable there: not offered unless
 // `unstable.api.versions.enable` is set.
 apis! {
     0 Produce: 3..=13, flexible 9, produce::{ProduceRequest, ProduceResponse};
@@ -180,7 +180,7 @@ apis! {
     15 DescribeGroups: 0..=6, flexible 5, describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
     16 ListGroups: 0..=5, flexible 3, list_groups::{ListGroupsRequest, ListGroupsResponse};
     17 SaslHandshake: 0..=1, flexible i16::MAX, sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-    18 ApiVersions: 0..=4, flexible 3, api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+    18 ApiVersions: 0..=5, flexible 3, api_versions::{ApiVersionsRequest, ApiVersionsResponse};
     19 CreateTopics: 2..=7, flexible 5, create_topics::{CreateTopicsRequest, CreateTopicsResponse};
     20 DeleteTopics: 1..=6, flexible 4, delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
     21 DeleteRecords: 0..=2, flexible 2, delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
@@ -190,7 +190,7 @@ apis! {
     25 AddOffsetsToTxn: 0..=4, flexible 3, add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
     26 EndTxn: 0..=5, flexible 3, end_txn::{EndTxnRequest, EndTxnResponse};
     27 WriteTxnMarkers: 1..=2, flexible 1, write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
-    28 TxnOffsetCommit: 0..=5, flexible 3, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+    28 TxnOffsetCommit: 0..=6, flexible 3, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
     29 DescribeAcls: 1..=3, flexible 2, describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
     30 CreateAcls: 1..=3, flexible 2, create_acls::{CreateAclsRequest, CreateAclsResponse};
     31 DeleteAcls: 1..=3, flexible 2, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
@@ -200,7 +200,7 @@ apis! {
     35 DescribeLogDirs: 1..=5, flexible 2, describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
     36 SaslAuthenticate: 0..=2, flexible 2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
     37 CreatePartitions: 0..=3, flexible 2, create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
-    42 DeleteGroups: 0..=2, flexible 2, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+    42 DeleteGroups: 0..=3, flexible 2, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
     43 ElectLeaders: 0..=2, flexible 2, elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
     44 IncrementalAlterConfigs: 0..=1, flexible 1, incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
     45 AlterPartitionReassignments: 0..=1, flexible 0, alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
@@ -251,6 +251,7 @@ apis! {
     90 DescribeShareGroupOffsets: 0..=1, flexible 0, describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
     91 AlterShareGroupOffsets: 0..=0, flexible 0, alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
     92 DeleteShareGroupOffsets: 0..=0, flexible 0, delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+    94 UnregisterController: 0..=0, flexible 0, unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
 
     32000 ReportHealth: 0..=0, flexible 0, klamm::{ReportHealthRequest, ReportHealthResponse};
     32001 ReportLogEnds: 0..=0, flexible 0, klamm::{ReportLogEndsRequest, ReportLogEndsResponse};

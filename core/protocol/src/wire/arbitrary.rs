@@ -6,7 +6,7 @@ use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::frame::Records;
-use super::value::Float64;
+use super::value::{BytesOrNull, Float64};
 use crate::error::ErrorCode;
 use crate::id::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid,
@@ -90,6 +90,12 @@ impl Arbitrary for Uuid {
 impl Arbitrary for String {
     fn arbitrary(g: &mut Gen) -> Self {
         (0..g.len()).map(|_| ['a', 'Z', '0', '-', '\0', 'é', '한', '🦀'][g.below(8)]).collect()
+    }
+}
+
+impl Arbitrary for BytesOrNull {
+    fn arbitrary(g: &mut Gen) -> Self {
+        Self(Bytes::arbitrary(g))
     }
 }
 

@@ -112,3 +112,44 @@ tables! {
     VotersRecord: raft::VotersRecord, 0..=0, flexible 0;
     QuorumStateData: raft::QuorumStateData, 0..=1, flexible 0;
 }
+
+/// The bytes are derived from the schemas of Kafka 4.4.0, not recorded.
+#[test]
+fn the_new_versions_of_kafka_4_4_follow_its_schemas() {
+    use crate::error::ErrorCode;
+    use crate::id::{BrokerId, Uuid};
+    use api::api_versions::ApiVersionsRequest;
+    use api::delete_groups::DeletableGroupResult;
+    use api::txn_offset_commit::{TxnOffsetCommitRequestTopic, TxnOffsetCommitResponseTopic};
+    use api::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
+
+    fn check<T: Wire + PartialEq + std::fmt::Debug>(value: T, version: i16, hex: &str) {
+        let encoding = Encoding { version, flexible: true };
+        assert_eq!(encode_body(&value, encoding), unhex(hex));
+        assert_eq!(decode_body(unhex(hex), encoding).ok(), Some(value));
+    }
+
+    check(ApiVersionsRequest::default(), 5, "010100ffffffff00");
+    let (cluster_id, node_id) = (Some("c".to_owned()), BrokerId(7));
+    let request = ApiVersionsRequest { cluster_id, node_id, ..Default::default() };
+    check(request, 5, "010102630000000700");
+    let result = DeletableGroupResult {
+        group_id: "g".to_owned(),
+        error_code: ErrorCode::GROUP_DELETION_FAILED,
+        error_message: Some("m".to_owned()),
+    };
+    check(result, 3, "02670086026d00");
+    let (topic_id, topic) = (Uuid([7; 16]), format!("{}0100", "07".repeat(16)));
+    check(TxnOffsetCommitRequestTopic { topic_id, ..Default::default() }, 6, &topic);
+    check(TxnOffsetCommitResponseTopic { topic_id, ..Default::default() }, 6, &topic);
+    check(UnregisterControllerRequest { controller_id: node_id }, 0, "0000000700");
+    check(UnregisterControllerResponse::default(), 0, "0000000000000100");
+}
+
+#[test]
+fn null_client_metrics_are_read_as_empty() {
+    use api::push_telemetry::PushTelemetryRequest;
+    let null = unhex(&"00".repeat(16 + 4 + 1 + 1 + 1 + 1));
+    let request = decode_body(null, Encoding { version: 0, flexible: true });
+    assert_eq!(request.ok(), Some(PushTelemetryRequest::default()));
+}

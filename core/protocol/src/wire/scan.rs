@@ -76,6 +76,8 @@ pub fn finished<T>(scanned: Result<T, ScanError>) -> Result<Result<T, ScanError>
 pub struct Head {
     /// Its position in the batch, from zero.
     pub index: i32,
+    /// Its decompressed size, without its length prefix.
+    pub bytes: usize,
     pub(crate) offset_delta: i32,
     /// The time encoded in the record.
     pub(crate) create_time: Timestamp,
@@ -209,7 +211,7 @@ impl<'a> Scanner<'a> {
         if !(0..=self.header.last_offset_delta).contains(&offset_delta) {
             return Err(MALFORMED);
         }
-        Ok(Some(Head { index, offset_delta, create_time }))
+        Ok(Some(Head { index, bytes: length, offset_delta, create_time }))
     }
 
     /// `next_record` and `body` in one step. The previous record must have been read completely.

@@ -36,6 +36,8 @@ pub struct Summary {
     pub earliest: Timestamp,
     /// The latest create time.
     pub latest: Timestamp,
+    /// The decompressed size of the largest record.
+    pub record_bytes_max: usize,
 }
 
 impl Summary {
@@ -52,8 +54,12 @@ pub fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<Summary
     mutant!(HeadersInMemory, drop(Vec::from_iter(Records::of(batch, limit).into_iter().flatten())));
     let is_compressed = batch.header().compression() != Some(Compression::None);
     scan(batch, Origin::Producer { limit }, work, |scanner| {
-        let mut summary =
-            Summary { has_null_key: false, earliest: Timestamp::NONE, latest: Timestamp(i64::MIN) };
+        let mut summary = Summary {
+            has_null_key: false,
+            earliest: Timestamp::NONE,
+            latest: Timestamp(i64::MIN),
+            record_bytes_max: 0,
+        };
         while let Some((head, body)) = scanner.next_checked_record()? {
             // Kafka requires consecutive offsets only in compressed batches.
             if is_compressed && head.offset_delta != head.index {
@@ -66,6 +72,7 @@ pub fn summarize(batch: &Batch, limit: usize, work: &mut Work) -> Result<Summary
                 summary.earliest = time;
             }
             summary.latest = summary.latest.max(time);
+            summary.record_bytes_max = summary.record_bytes_max.max(head.bytes);
             summary.has_null_key |= !body.has_key;
         }
         Ok(summary)

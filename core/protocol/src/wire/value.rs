@@ -106,6 +106,30 @@ macro_rules! numbers {
 
 numbers!(i8, i16, i32, i64, u16, u32);
 
+/// Bytes that Kafka's schema does not allow to be null, although some clients send null for none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct BytesOrNull(pub Bytes);
+
+impl Wire for BytesOrNull {
+    fn min_size(encoding: Encoding) -> usize {
+        Bytes::min_size(encoding)
+    }
+
+    fn read(r: &mut Reader) -> Result<Self, Malformed> {
+        Ok(Self(Bytes::read_nullable(r)?.unwrap_or_default()))
+    }
+
+    fn write(&self, w: &mut Writer) {
+        self.0.write(w);
+    }
+}
+
+impl From<Vec<u8>> for BytesOrNull {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(bytes.into())
+    }
+}
+
 /// A floating-point number that is compared and hashed by its bits, as messages need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Float64(pub(super) i64);

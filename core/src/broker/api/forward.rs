@@ -298,6 +298,7 @@ pub(super) fn is_forwarded(api: ApiKey) -> bool {
             | ApiKey::AlterPartitionReassignments
             | ApiKey::ListPartitionReassignments
             | ApiKey::UnregisterBroker
+            | ApiKey::UnregisterController
             | ApiKey::UpdateFeatures
             | ApiKey::DescribeQuorum
             | ApiKey::AddRaftVoter

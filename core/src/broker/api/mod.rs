@@ -163,7 +163,7 @@ impl Api {
             if let Request::TxnOffsetCommit(body) = &request.body {
                 let writer = transactions::offsets::writer(request.header.version, body);
                 let partition = groups.loaded_partition(image, &body.group_id);
-                return !may_commit_offsets(access.as_ref(), image, body)
+                return !may_commit_offsets(access.as_ref(), image, request.header.version, body)
                     || self.verifier.admits(
                         cx,
                         image,

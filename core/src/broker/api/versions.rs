@@ -18,14 +18,8 @@ pub(crate) fn describe(
     origin: Origin,
     body: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    if origin.version >= 3
-        && !(is_valid_software_name(&body.client_software_name)
-            && is_valid_software_name(&body.client_software_version))
-    {
-        return ApiVersionsResponse {
-            error_code: ErrorCode::INVALID_REQUEST,
-            ..Default::default()
-        };
+    if let Err(error_code) = validate(cx, origin, body) {
+        return ApiVersionsResponse { error_code, ..Default::default() };
     }
     let kraft =
         (KRAFT_FEATURE, KRAFT_VERSIONS.min_supported_version, KRAFT_VERSIONS.max_supported_version);
@@ -74,6 +68,23 @@ pub(crate) fn describe(
     }
 }
 
+fn validate(cx: &Context, origin: Origin, body: &ApiVersionsRequest) -> Result<(), ErrorCode> {
+    let has_valid_names = origin.version < 3
+        || (is_valid_software_name(&body.client_software_name)
+            && is_valid_software_name(&body.client_software_version));
+    // A client names both the cluster and the node that it expects, or neither (KIP-1242).
+    if !has_valid_names || body.cluster_id.is_none() != (body.node_id.0 == -1) {
+        return Err(ErrorCode::INVALID_REQUEST);
+    }
+    let is_misrouted = (body.cluster_id.as_ref())
+        .is_some_and(|cluster| *cluster != cx.config().cluster || body.node_id != cx.me());
+    // Kafka's controllers do not compare them.
+    if is_misrouted && !origin.is_controller_listener(cx) {
+        return Err(ErrorCode::REBOOTSTRAP_REQUIRED);
+    }
+    Ok(())
+}
+
 /// Whether an API is served on a controller listener (`controllers`), or on a listener for clients
 /// and brokers.
 ///
@@ -113,6 +124,7 @@ pub(super) fn is_served_on_listener(key: ApiKey, controllers: bool) -> bool {
             | K::AlterPartitionReassignments
             | K::ListPartitionReassignments
             | K::UnregisterBroker
+            | K::UnregisterController
             | K::UpdateFeatures
             | K::DescribeQuorum
             | K::AddRaftVoter

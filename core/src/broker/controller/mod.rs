@@ -106,11 +106,13 @@ impl QuorumController {
         metadata.activate(cx, replicas);
         (self.sessions, self.demotions) =
             (Some(sessions::Sessions::new(cx, metadata)), Demotions::new(cx.now()));
-        let mut records = cx.planner(metadata.planned()).activate();
-        // Only a new cluster has any.
-        if !records.is_empty() {
-            match metadata.bootstrap_records() {
-                Ok(credentials) => records.extend(credentials),
+        let mut records = Vec::new();
+        if metadata.planned().features().is_empty() {
+            match metadata.bootstrap() {
+                Ok(bootstrap) => {
+                    records = cx.planner(metadata.planned()).activate(&bootstrap.levels);
+                    records.extend(bootstrap.credentials);
+                }
                 Err(why) => return cx.halt_on_metadata(why),
             }
         }

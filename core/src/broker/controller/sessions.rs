@@ -194,6 +194,7 @@ impl QuorumController {
         let request = ApiVersionsRequest {
             client_software_name: "klamm".to_owned(),
             client_software_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..Default::default()
         };
         self.calls.send(cx, peer, request, CONTROL_TIMEOUT, broker);
     }

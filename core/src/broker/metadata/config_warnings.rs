@@ -47,6 +47,7 @@ impl ConfigWarnings {
             let owner = match (resource.kind == ResourceKind::Broker, resource.name.as_str()) {
                 (true, "") => "all brokers".to_owned(),
                 (true, id) => format!("broker {id}"),
+                (false, group) if resource.kind == ResourceKind::Group => format!("group {group}"),
                 (false, topic) => format!("topic {topic}"),
             };
             cx.warn(format!(

@@ -11,7 +11,7 @@ use klamm_config::quorum::METADATA_FOLDER;
 use klamm_config::topic::{Cleanup, TimestampType};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
-use klamm_metadata::controller::security::{BOOTSTRAP_FILE, bootstrap_records};
+use klamm_metadata::controller::security::{BOOTSTRAP_FILE, Bootstrap};
 use klamm_metadata::quorum::{ElectionState, Quorum, Voters};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::Offset;
@@ -28,7 +28,7 @@ const READ_BYTES: u32 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct Startup {
     election_file: Option<Bytes>,
-    /// The files in which a format leaves the first SCRAM credentials, by name.
+    /// The files in which a format leaves the first feature levels and users, by name.
     bootstrap_files: Vec<(String, Bytes)>,
     /// The voters in the restored snapshot.
     snapshot_voters: Option<Voters>,
@@ -65,12 +65,13 @@ impl Startup {
 }
 
 impl MetadataManager {
-    /// The SCRAM credentials that a new cluster starts with.
-    pub(crate) fn bootstrap_records(&self) -> Result<Vec<MetadataRecord>, String> {
-        let read = |(name, file): &(String, Bytes)| {
-            bootstrap_records(file).map_err(|why| format!("cannot read {name}: {why}"))
-        };
-        Ok(self.startup.bootstrap_files.iter().map(read).collect::<Result<Vec<_>, _>>()?.concat())
+    /// The feature levels and SCRAM credentials that a new cluster starts with.
+    pub(crate) fn bootstrap(&self) -> Result<Bootstrap, String> {
+        let mut bootstrap = Bootstrap::default();
+        for (name, file) in &self.startup.bootstrap_files {
+            bootstrap.read(file).map_err(|why| format!("cannot read {name}: {why}"))?;
+        }
+        Ok(bootstrap)
     }
 
     pub(super) fn load(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {

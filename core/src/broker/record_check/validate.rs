@@ -1,6 +1,6 @@
 //! Validates a batch and its records against the topic's configuration (Kafka's `LogValidator`).
 //! Does not access the log. Records are read only when the header is not enough: for keys in
-//! compacted topics, for timestamps if their age is limited, and for recompression.
+//! compacted topics, for timestamps and sizes if those are limited, and for recompression.
 
 use klamm_config::TopicConfig;
 use klamm_config::topic::TimestampType;
@@ -91,7 +91,8 @@ impl Rules<'_> {
     /// Whether `apply` has to read the records. Without a summary only the header can rule that
     /// out.
     pub(crate) fn reads_records(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
-        self.may_lack_keys(summary)
+        self.may_be_too_large(header, summary)
+            || self.may_lack_keys(summary)
             || self.may_be_out_of_range(header, summary)
             || self.target_codec(header).is_some()
     }
@@ -103,6 +104,18 @@ impl Rules<'_> {
         summary: Option<&Summary>,
         work: &mut Work,
     ) -> Result<Result<Batch, Refused>, OverBudget> {
+        if self.may_be_too_large(batch.header(), summary) {
+            let why = "a record decompresses to more than `max.decompressed.message.bytes`";
+            let limit = self.config.max_decompressed_message_bytes as usize;
+            if let Some(rejection) =
+                reject_records(batch, ErrorCode::INVALID_RECORD, why, work, |head, _| {
+                    head.bytes > limit
+                })?
+            {
+                // Kafka names no record.
+                return Ok(Err(Refused { faults: None, ..rejection }));
+            }
+        }
         if self.may_lack_keys(summary) {
             probe!("the keys of a batch for a compacted topic are checked");
             let why = "a record in a compacted topic must have a key";
@@ -125,6 +138,12 @@ impl Rules<'_> {
         }
         let Some(codec) = self.target_codec(batch.header()) else { return Ok(Ok(batch.clone())) };
         Ok(finished(self.recompress(batch, codec, work))?.map_err(unreadable))
+    }
+
+    fn may_be_too_large(self, header: &BatchHeader, summary: Option<&Summary>) -> bool {
+        let largest = summary.map_or(PLAIN_BYTES_MAX, |summary| summary.record_bytes_max);
+        largest > self.config.max_decompressed_message_bytes as usize
+            && header.compression() != Some(Compression::None)
     }
 
     fn may_lack_keys(self, summary: Option<&Summary>) -> bool {
@@ -321,6 +340,18 @@ mod tests {
     fn rejection(batch: &Batch, config: &TopicConfig) -> (ErrorCode, Vec<i32>) {
         let refused = records(batch, config, NOW).expect_err("the batch is invalid");
         (refused.code, refused.faults.map(|f| f.records).unwrap_or_default())
+    }
+
+    #[test]
+    fn a_compressed_record_may_not_exceed_the_decompressed_limit() {
+        let limit = |bytes| config(&[("max.decompressed.message.bytes", bytes)]);
+        // The second record has 7 bytes and its key.
+        let of = |codec| batch(codec, &[(0, None), (0, Some("key"))]);
+        for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+            assert!(records(&of(codec), &limit("10"), NOW).is_ok());
+            assert_eq!(rejection(&of(codec), &limit("9")), (ErrorCode::INVALID_RECORD, vec![]));
+        }
+        assert!(records(&of(Compression::None), &limit("1"), NOW).is_ok());
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
-use klamm_config::remote::RemoteConfig;
+use klamm_config::remote::{CopyLag, RemoteConfig};
+use klamm_log::log::segments::Segment;
 use klamm_log::partition::leader::Leader;
 use klamm_log::remote::RemoteSegment;
 use klamm_log::remote::generation::Ownership;
@@ -264,7 +265,7 @@ impl Writer {
     }
 
     /// The offsets to upload now: enough for a segment, the rest of a sealed local segment, or what
-    /// has waited for the upload interval.
+    /// has waited for the upload interval. A topic with a copy lag holds its newer segments back.
     pub(super) fn next_upload(
         &self,
         cx: &Context,
@@ -272,7 +273,7 @@ impl Writer {
         replicas: &ReplicaManager,
         id: PartitionId,
     ) -> Option<Range<Offset>> {
-        let (leader, backlog) = self
+        let (leader, mut backlog) = self
             .backlog(replicas, id)
             .filter(|_| !self.is_loading && self.uploads.len() < UNCOMMITTED_MAX)?;
         // A read from a stalled disk would keep its share of the upload buffer.
@@ -284,6 +285,11 @@ impl Writer {
         let segments = leader.log.segments().all();
         let at =
             segments.partition_point(|segment| segment.base <= backlog.start).checked_sub(1)?;
+        if let Some(lag) = replicas.remote().topic(id)?.copy_lag
+            && let Some(delayed) = first_delayed(&segments[at..], lag, cx.wall())
+        {
+            backlog.end = Some(backlog.end.min(delayed)).filter(|end| *end > backlog.start)?;
+        }
         let (segment, next) = (segments[at], segments.get(at + 1).map(|next| next.base));
         let offsets = next.unwrap_or(leader.log.end()).since(segment.base).max(1);
         let bytes = i128::from(segment.bytes) * i128::from(backlog.end.since(backlog.start))
@@ -293,5 +299,43 @@ impl Writer {
             || bytes >= config.segment_bytes.into();
         mutant!(RemoteSegmentsOverlap, let backlog = segment.base..backlog.end);
         is_due.then_some(backlog)
+    }
+}
+
+/// The base offset of the first segment that has reached neither lag. A timestamp in the future
+/// does not delay its segment.
+fn first_delayed(segments: &[Segment], lag: CopyLag, wall: Timestamp) -> Option<Offset> {
+    let mut newer: u64 = segments.iter().map(|segment| segment.bytes).sum();
+    let delayed = segments.iter().find(|segment| {
+        newer -= segment.bytes;
+        let age = wall.0.saturating_sub(segment.max_timestamp.0);
+        lag.ms.is_none_or(|ms| (0..ms).contains(&age))
+            && lag.bytes.is_none_or(|bytes| newer < bytes)
+    });
+    delayed.map(|segment| segment.base)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_is_delayed_until_it_reaches_either_copy_lag() {
+        let segments = [(0, 100), (10, 200), (20, 300)].map(|(base, time)| Segment {
+            bytes: 50,
+            max_timestamp: Timestamp(time),
+            ..Segment::empty(Offset(base))
+        });
+        let delayed = |ms, bytes, wall| {
+            first_delayed(&segments, CopyLag { ms, bytes }, Timestamp(wall)).map(|base| base.0)
+        };
+        assert_eq!(delayed(None, None, 900), Some(0));
+        assert_eq!(delayed(Some(200), None, 399), Some(10));
+        assert_eq!(delayed(Some(200), None, 400), Some(20));
+        assert_eq!(delayed(Some(200), None, 500), None);
+        assert_eq!(delayed(Some(200), None, 99), None, "all are in the future");
+        assert_eq!(delayed(Some(900), Some(101), 400), Some(0));
+        assert_eq!(delayed(Some(900), Some(100), 400), Some(10));
+        assert_eq!(delayed(None, Some(1), 400), Some(20));
     }
 }

@@ -280,6 +280,7 @@ impl Cluster {
             topics: vec![TxnOffsetCommitRequestTopic {
                 name: topic.to_owned(),
                 partitions: vec![partition],
+                ..Default::default()
             }],
             ..Default::default()
         };

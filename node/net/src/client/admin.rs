@@ -331,6 +331,7 @@ impl Line {
         let hello = ApiVersionsRequest {
             client_software_name: "klamm".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
+            ..Default::default()
         };
         let (mut line, response) = self.ask(3, Request::ApiVersions(hello)).await?;
         let versions = ApiVersionsRequest::response(response);

@@ -181,7 +181,7 @@ pub struct Plan {
     /// What goes there as the first snapshot of the metadata log: who votes at first.
     pub checkpoint: Option<Bytes>,
     /// A [`bootstrap_checkpoint`](klamm_metadata::controller::security::bootstrap_checkpoint) with
-    /// the first users.
+    /// the first feature levels and users.
     pub bootstrap: Option<Bytes>,
     /// Leave directories alone that are formatted for this node already.
     pub ignore_formatted: bool,

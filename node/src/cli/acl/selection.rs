@@ -4,7 +4,7 @@ use crate::cli::ask::name;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::{ArgGroup, Args};
 use klamm_metadata::security::acl::{
-    Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD,
+    Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD, address_range,
 };
 use klamm_protocol::collections::SortedSet;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ pub(super) struct Selection {
     /// Deny this user, or `*` for everyone; may be repeated
     #[arg(long, value_name = "USER", value_parser = principal)]
     deny: Vec<String>,
-    /// Only for connections from this IP address
+    /// Only for connections from this IP address, or from a range such as 10.0.0.0/8
     #[arg(long, value_name = "ADDRESS", default_value = WILDCARD, value_parser = host)]
     host: String,
     /// Operations, such as read,describe or all
@@ -57,10 +57,10 @@ pub(super) fn principal(text: &str) -> Result<String, &'static str> {
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
-    if text == WILDCARD || text.parse::<IpAddr>().is_ok() {
+    if text == WILDCARD || text.parse::<IpAddr>().is_ok() || address_range(text).is_some() {
         Ok(text.to_owned())
     } else {
-        Err("expected an IP address or `*`")
+        Err("expected an IP address, a range such as 10.0.0.0/8, or `*`")
     }
 }
 

@@ -35,7 +35,7 @@ impl Report {
                     self.served.push(format!("live: broker {id} runs {program}"))
                 }
                 program => self.refused.push(format!(
-                    "broker {id} runs {program}; klamm runs beside Kafka 3.9 to 4.3"
+                    "broker {id} runs {program}; klamm runs beside Kafka 3.9 to 4.4"
                 )),
             }
         }

@@ -71,6 +71,7 @@ impl Client<'_> {
         let hello = ApiVersionsRequest {
             client_software_name: "klamm-spec".into(),
             client_software_version: "1".into(),
+            ..Default::default()
         };
         let api_versions = self.unchecked(To::Any, 3, hello.clone()).await?;
         self.set_cluster(Cluster {

@@ -148,6 +148,7 @@ const WITHOUT_RULE: &[ApiKey] = &[
     ApiKey::DescribeQuorum,
     ApiKey::UpdateFeatures,
     ApiKey::UnregisterBroker,
+    ApiKey::UnregisterController,
     ApiKey::AddRaftVoter,
     ApiKey::RemoveRaftVoter,
     ApiKey::GetTelemetrySubscriptions,

@@ -13,7 +13,8 @@ use klamm_protocol::{ApiKey, Request, Response};
 use klamm_server::peer::versions::PeerVersions;
 
 /// The newest versions of Kafka 3.9, where klamm's are newer.
-const KAFKA_3_9: [(ApiKey, i16); 6] = [
+const KAFKA_3_9: [(ApiKey, i16); 7] = [
+    (ApiKey::ApiVersions, 4),
     (ApiKey::Fetch, 17),
     (ApiKey::ListOffsets, 9),
     (ApiKey::Vote, 1),

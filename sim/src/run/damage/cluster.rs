@@ -89,7 +89,12 @@ impl Cluster {
                 .map(|number| Disk::new(decider.clone(), node, number, Arc::new(latency.clone())));
             wait_for(&latency, async {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
-                bootstrap.write_at(0, &[bootstrap_checkpoint(Vec::new(), Timestamp(0))]).await?;
+                bootstrap
+                    .write_at(
+                        0,
+                        &[bootstrap_checkpoint(&Default::default(), Vec::new(), Timestamp(0))],
+                    )
+                    .await?;
                 bootstrap.sync().await?;
                 klamm_store::format(&AnyFs::new(disks[0].clone()), &nodes::meta(node)).await?;
                 klamm_store::format(

@@ -115,7 +115,11 @@ async fn commit_offset(cluster: &Cluster, node: u32, producer: &Transactor) -> O
     require_ok("AddOffsetsToTxn", cluster.call(node, add).await?.error_code)?;
     let partitions =
         vec![TxnOffsetCommitRequestPartition { committed_offset: Offset(5), ..Default::default() }];
-    let topics = vec![TxnOffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }];
+    let topics = vec![TxnOffsetCommitRequestTopic {
+        name: TOPIC.to_owned(),
+        partitions,
+        ..Default::default()
+    }];
     let request = TxnOffsetCommitRequest {
         transactional_id: ID.to_owned(),
         group_id: GROUP.to_owned(),

@@ -2,7 +2,9 @@
 
 use super::{pick, salted_password};
 use crate::plan::Plan;
-use crate::plan::security::{FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS};
+use crate::plan::security::{
+    CLIENT_RANGE, FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS,
+};
 use crate::random::Random as _;
 use crate::workload::SharedState;
 use crate::workload::connection::Connection;
@@ -77,8 +79,8 @@ impl Admin {
             } else {
                 format!("User:{}", pick(rng, &USERS))
             },
-            // No client has the second address.
-            host: pick(rng, &[WILDCARD, WILDCARD, WILDCARD, "192.0.2.1"]).to_owned(),
+            // No client is in the last range.
+            host: pick(rng, &[WILDCARD, WILDCARD, CLIENT_RANGE, "192.0.2.0/24"]).to_owned(),
             operation: if denies && rng.random_ratio(1, 3) {
                 Operation::ALL
             } else {

@@ -350,6 +350,7 @@ fn offset_commit(offsets: &GroupOffsets) -> TxnOffsetCommitRequest {
             topics.push(TxnOffsetCommitRequestTopic {
                 name: part.topic.to_string(),
                 partitions: Vec::new(),
+                ..Default::default()
             });
         }
         let partition = TxnOffsetCommitRequestPartition {

@@ -1,7 +1,7 @@
 //! Batches the target assignments of large groups (KIP-1263).
 //!
 //! An assignment reads every member, so one for each join would make filling a group quadratic. In
-//! a large group, members that join or leave within [`INTERVAL`] of the last assignment only raise
+//! a large group, members that join or leave within an interval of the last assignment only raise
 //! the group epoch. The first heartbeat after the interval computes one assignment for all of them;
 //! until then a new member has the current assignment epoch and no partitions. Changes of topics or
 //! subscriptions are never delayed.
@@ -15,8 +15,6 @@ use std::time::Duration;
 
 /// A group with at most this many members computes every assignment at once.
 pub(super) const SMALL_GROUP_MAX: usize = 100;
-/// The default of Kafka's `group.consumer.assignment.interval.ms`.
-pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The latest target assignment of a large group. It is not stored, so the first assignment after a
 /// failover is not delayed.

@@ -2,7 +2,6 @@
 //! towards its target.
 
 use super::assign::metadata_hash;
-use super::batching::INTERVAL;
 use super::member::{
     Classic, Current, Member, MemberState, PartitionSet, STATIC_LEAVE_EPOCH, Subscription,
     is_within, parts,
@@ -16,6 +15,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::{guard, mutant, probe};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// A heartbeat. A field that is `None` has not changed since the previous one.
 #[derive(Clone, Debug)]
@@ -128,6 +128,7 @@ impl Group {
     pub(crate) fn plan_heartbeat(
         &self,
         heartbeat: &Heartbeat,
+        assignment_interval: Duration,
         ctx: Context<'_>,
     ) -> Result<(Vec<Change>, HeartbeatResult), ApiError> {
         let ResolvedMember { member, replaces, mut changes } = match &heartbeat.classic {
@@ -159,11 +160,12 @@ impl Group {
         // A member must not keep a topic that it has unsubscribed from, and a classic member would
         // rejoin until it has reached the group epoch.
         let may_wait = (is_new || !has_changed) && heartbeat.classic.is_none();
-        let epoch = if may_wait && self.delays_assignment(metadata_hash, ctx.now.at, INTERVAL) {
-            self.assignment_epoch
-        } else {
-            epoch
-        };
+        let epoch =
+            if may_wait && self.delays_assignment(metadata_hash, ctx.now.at, assignment_interval) {
+                self.assignment_epoch
+            } else {
+                epoch
+            };
         let target = self.plan_targets(epoch, &as_updated, ctx, &mut changes);
         let is_free = |topic, index| self.is_free(topic, index);
         let mut current = self.plan_step(

@@ -235,7 +235,7 @@ impl Coordinator {
         let groups: SortedSet<String> = body.groups_names.into_iter().collect();
         let results = groups
             .into_iter()
-            .map(|group_id| DeletableGroupResult { group_id, error_code })
+            .map(|group_id| DeletableGroupResult { group_id, error_code, ..Default::default() })
             .collect();
         self.reply(token, DeleteGroupsResponse { results, ..Default::default() }.into());
     }

@@ -360,6 +360,7 @@ fn add_pending_offset(bench: &mut Bench) {
     let topics = vec![TxnOffsetCommitRequestTopic {
         name: "t".into(),
         partitions: vec![Default::default()],
+        ..Default::default()
     }];
     let body = TxnOffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
     bench.ask(3, |coordinator, now, caller, catalog| {
@@ -412,4 +413,37 @@ fn deleting_a_topic_keeps_the_pending_offset_of_its_successor() {
     bench.coordinator.topic_deleted(bench.now, "t", Uuid([1; 16]));
     assert!(has_pending_offset(&bench));
     assert_eq!(bench.offset("g"), Ok(-1));
+}
+
+#[test]
+fn a_transactional_commit_has_topic_ids_and_exact_errors_from_version_6() {
+    use klamm_protocol::wire::api::txn_offset_commit::{
+        TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic,
+    };
+    let mut bench = Bench::new();
+    let mut commit = |version, id, generation_id| {
+        let topics = vec![TxnOffsetCommitRequestTopic {
+            name: if version < 6 { "t".into() } else { String::new() },
+            topic_id: Uuid([id; 16]),
+            partitions: vec![Default::default()],
+        }];
+        let body = TxnOffsetCommitRequest {
+            group_id: "g".into(),
+            generation_id,
+            topics,
+            ..Default::default()
+        };
+        let token = bench.ask(version, |coordinator, now, caller, catalog| {
+            coordinator.commit_in_transaction(now, &caller, body, Ok(()), catalog)
+        });
+        bench.commit_all_logs();
+        let Response::TxnOffsetCommit(body) = bench.response(token) else { panic!("another API") };
+        assert_eq!(body.topics[0].topic_id, Uuid([id; 16]));
+        body.topics[0].partitions[0].error_code
+    };
+    assert_eq!(commit(5, 0, 3), ErrorCode::ILLEGAL_GENERATION);
+    assert_eq!(commit(6, 1, 3), ErrorCode::GROUP_ID_NOT_FOUND);
+    assert_eq!(commit(6, 9, -1), ErrorCode::UNKNOWN_TOPIC_ID);
+    assert_eq!(commit(6, 1, -1), ErrorCode::NONE);
+    assert!(has_pending_offset(&bench));
 }

@@ -1,10 +1,11 @@
 //! `CreateAcls`, `DeleteAcls` and `DescribeAcls`.
 
 use super::{Planned, RECORDS_MAX, invalid, within_limits};
+use crate::controller::features::METADATA_VERSION_OF_ACL_RANGES;
 use crate::controller::plan::outcome;
 use crate::controller::{ApiError, Image, Planner, Record};
 use crate::security::acl::{
-    Acl, CLUSTER_NAME, Filter, Operation, PatternType, Permission, ResourceType,
+    Acl, CLUSTER_NAME, Filter, Operation, PatternType, Permission, ResourceType, address_range,
 };
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
@@ -50,7 +51,7 @@ impl Planner<'_> {
         let mut records = Vec::new();
         let mut results = Vec::new();
         for creation in &request.creations {
-            let acl = match validate(creation) {
+            let acl = match validate(creation, self.image) {
                 Ok(acl) => acl,
                 Err(ApiError { code, message }) => {
                     results.push(AclCreationResult { error_code: code, error_message: message });
@@ -149,7 +150,7 @@ pub fn describe(image: &Image, request: &DescribeAclsRequest) -> DescribeAclsRes
     DescribeAclsResponse { resources: resources.collect(), ..Default::default() }
 }
 
-fn validate(creation: &AclCreation) -> Result<Acl, ApiError> {
+fn validate(creation: &AclCreation, image: &Image) -> Result<Acl, ApiError> {
     let acl = Acl {
         resource: ResourceType(creation.resource_type),
         pattern: PatternType(creation.resource_pattern_type),
@@ -174,6 +175,13 @@ fn validate(creation: &AclCreation) -> Result<Acl, ApiError> {
     } else if !acl.principal.contains(':') {
         let why = "no colon is present separating the principal type from the principal name";
         Err(invalid(format!("Could not parse principal from `{}` ({why})", acl.principal)))
+    } else if acl.host.is_empty() {
+        Err(invalid("The host must not be empty."))
+    } else if acl.host.contains('/') && image.metadata_version() < METADATA_VERSION_OF_ACL_RANGES {
+        let why = "An address range as the host needs metadata.version 4.4-IV1 or later.";
+        Err(ApiError::new(ErrorCode::UNSUPPORTED_VERSION, why))
+    } else if acl.host.contains('/') && address_range(&acl.host).is_none() {
+        Err(invalid("The host is not a valid address range, such as 10.0.0.0/8 or 2001:db8::/32."))
     } else {
         Ok(acl)
     }

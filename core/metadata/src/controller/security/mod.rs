@@ -6,7 +6,7 @@ mod bootstrap;
 pub mod credentials;
 pub mod quotas;
 
-pub use bootstrap::{BOOTSTRAP_FILE, bootstrap_checkpoint, bootstrap_records};
+pub use bootstrap::{BOOTSTRAP_FILE, Bootstrap, bootstrap_checkpoint};
 
 use super::features::{KRAFT_FEATURE, SECURITY_RECORDS};
 use super::{ApiError, Image, Record};
@@ -32,7 +32,7 @@ pub fn check_support(image: &Image) -> Result<(), ApiError> {
     let mut nodes = brokers
         .chain(image.controllers().iter().map(|(id, controller)| (id, &controller.features)));
     // Kafka announces `kraft.version`, and klamm 0.1.0 does not. The registrations of Kafka's
-    // former controllers are never removed.
+    // former controllers stay until they are unregistered.
     let can_read = |features: &BTreeMap<String, _>| {
         [SECURITY_RECORDS.0, KRAFT_FEATURE].iter().any(|name| features.contains_key(*name))
     };

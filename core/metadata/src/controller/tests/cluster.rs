@@ -58,13 +58,13 @@ impl Cluster {
 
     /// A cluster without registered brokers.
     pub(super) fn empty() -> Self {
-        Self::with_first(|planner| planner.activate())
+        Self::with_first(|planner| planner.activate(&Default::default()))
     }
 
     /// A cluster that keeps no eligible leader replicas.
     pub(super) fn without_elr(count: i32) -> Self {
         let metadata_only = |planner: &mut crate::controller::Planner<'_>| {
-            let mut records = planner.activate();
+            let mut records = planner.activate(&Default::default());
             records.truncate(1);
             records
         };
@@ -76,7 +76,9 @@ impl Cluster {
         cluster
     }
 
-    fn with_first(first: impl FnOnce(&mut crate::controller::Planner<'_>) -> Vec<Record>) -> Self {
+    pub(super) fn with_first(
+        first: impl FnOnce(&mut crate::controller::Planner<'_>) -> Vec<Record>,
+    ) -> Self {
         let mut fixture = Fixture::bare(Properties::new());
         let records = first(&mut fixture.planner());
         fixture.propose(records);

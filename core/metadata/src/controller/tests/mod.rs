@@ -5,6 +5,7 @@ mod configs;
 mod defaults;
 mod demotion;
 mod failover;
+mod features;
 mod internal_topics;
 mod isr;
 mod liveness;

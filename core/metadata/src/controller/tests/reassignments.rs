@@ -235,7 +235,7 @@ fn feature_updates_need_the_support_of_all_nodes() {
             .ends_with("Local controller 1 does not support this feature.")
     );
     assert_eq!(update(&mut c, "metadata.version", 20, 2).0, E::INVALID_UPDATE_VERSION);
-    assert_eq!(update(&mut c, "metadata.version", 30, 1).0, E::NONE);
+    assert_eq!(update(&mut c, "metadata.version", 33, 1).0, E::NONE);
 }
 
 proptest! {

@@ -114,14 +114,14 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
         (&topic, ("message.timestamp.difference.max.ms", "1"), ("retention.ms", "1000")),
         (
             &group,
-            ("share.assignment.interval.ms", "500"),
+            ("share.assignment.interval.ms", "20000"),
             ("share.isolation.level", "read_committed"),
         ),
         (&topic, ("segment.bytes", "14"), ("retention.ms", "1000")),
         (&topic, ("max.compaction.lag.ms", "2"), ("retention.ms", "1000")),
         (
             &group,
-            ("consumer.assignment.interval.ms", "500"),
+            ("consumer.assignor.offload.enable", "true"),
             ("consumer.session.timeout.ms", "50000"),
         ),
         (&group, ("consumer.session.timeout.ms", "2"), ("share.isolation.level", "read_committed")),

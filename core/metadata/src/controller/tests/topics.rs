@@ -65,7 +65,7 @@ fn create_topics_creates_partitions_and_returns_configs() {
         (E::NONE, 3, 1)
     );
     let settings = result.configs.expect("always present");
-    assert_eq!(settings.len(), 33);
+    assert_eq!(settings.len(), 36);
     let returned = |name: &str| {
         settings
             .iter()

@@ -1,13 +1,17 @@
 //! ApiVersions: the API versions that a broker supports. Clients send it first.
 
 use crate::error::ErrorCode;
+use crate::id::BrokerId;
 use crate::wire::macros::message;
 
 message! {
-    /// The client's software, from version 3 on (KIP-511).
+    /// The client's software, from version 3 on (KIP-511). From version 5, the cluster and the node
+    /// that it expects to reach (KIP-1242).
     ApiVersionsRequest {
         client_software_name: String = 3..,
         client_software_version: String = 3..,
+        cluster_id: Option<String> = 5..,
+        node_id: BrokerId = 5..; default BrokerId(-1),
     }
 }
 

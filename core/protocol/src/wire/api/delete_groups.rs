@@ -20,5 +20,6 @@ message! {
     DeletableGroupResult {
         group_id: String = ..,
         error_code: ErrorCode = ..,
+        error_message: Option<String> = 3..,
     }
 }

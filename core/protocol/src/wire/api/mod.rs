@@ -1,7 +1,7 @@
 //! One file per API: its request and its response as tables, with Kafka's own field names and
 //! versions.
 //!
-//! The tables follow Kafka 4.3's schemas. The supported versions, and the first flexible one, are
+//! The tables follow Kafka 4.4's schemas. The supported versions, and the first flexible one, are
 //! in the table in [`super`]. [`klamm`] has the APIs that Kafka lacks.
 
 pub mod add_offsets_to_txn;
@@ -85,6 +85,7 @@ pub mod streams_group_heartbeat;
 pub mod sync_group;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
+pub mod unregister_controller;
 pub mod update_features;
 pub mod update_raft_voter;
 pub mod vote;

@@ -3,7 +3,7 @@
 use crate::error::ErrorCode;
 use crate::id::Uuid;
 use crate::wire::macros::message;
-use bytes::Bytes;
+use crate::wire::value::BytesOrNull;
 
 message! {
     /// The metrics are OpenTelemetry's `MetricsData`, compressed like the records of a batch.
@@ -12,7 +12,7 @@ message! {
         subscription_id: i32 = ..,
         terminating: bool = ..,
         compression_type: i8 = ..,
-        metrics: Bytes = ..,
+        metrics: BytesOrNull = ..,
     }
 }
 

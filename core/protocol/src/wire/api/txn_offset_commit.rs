@@ -1,12 +1,12 @@
 //! TxnOffsetCommit: offsets that count if the transaction commits.
 
 use crate::error::ErrorCode;
-use crate::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::id::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Uuid};
 use crate::wire::macros::message;
 
 message! {
     /// The offsets. From version 3 with the member that holds them (KIP-447); 5 adds the group to
-    /// the transaction by itself (KIP-890).
+    /// the transaction by itself (KIP-890); 6 has topic ids (KIP-1319).
     TxnOffsetCommitRequest {
         transactional_id: String = ..,
         group_id: String = ..,
@@ -19,7 +19,8 @@ message! {
     }
 
     TxnOffsetCommitRequestTopic {
-        name: String = ..,
+        name: String = ..6,
+        topic_id: Uuid = 6..,
         partitions: Vec<TxnOffsetCommitRequestPartition> = ..,
     }
 
@@ -39,7 +40,8 @@ message! {
     }
 
     TxnOffsetCommitResponseTopic {
-        name: String = ..,
+        name: String = ..6,
+        topic_id: Uuid = 6..,
         partitions: Vec<TxnOffsetCommitResponsePartition> = ..,
     }
 

@@ -113,6 +113,7 @@ metadata_records! {
     26 RemoveDelegationToken(RemoveDelegationTokenRecord) ..=0;
     27 RegisterController(RegisterControllerRecord) ..=0;
     28 ClearElr(ClearElrRecord) ..=0;
+    29 UnregisterController(UnregisterControllerRecord) ..=0;
 }
 
 message! {
@@ -354,6 +355,13 @@ message! {
     }
 }
 
+message! {
+    /// A controller's registration was removed (KIP-1312).
+    UnregisterControllerRecord {
+        controller_id: BrokerId = ..,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -380,5 +388,13 @@ mod tests {
                 Err(why)
             );
         }
+    }
+
+    #[test]
+    fn an_unregistered_controller_is_record_29() {
+        let record = UnregisterControllerRecord { controller_id: BrokerId(7) };
+        let record = MetadataRecord::UnregisterController(record);
+        assert_eq!(record.encode(0)[..], *b"\x01\x1d\0\0\0\0\x07\0");
+        assert_eq!(MetadataRecord::decode(record.encode(0)), Ok(record));
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn parse<'a>(buffer: &'a [u8], batch: &BatchHeader, index: i32) -> Op
         field(&mut rest).filter(Option::is_some)?;
         field(&mut rest)?;
     }
-    let head = Head { index, offset_delta, create_time };
+    let head = Head { index, bytes: length, offset_delta, create_time };
     rest.is_empty().then_some(Record {
         head,
         body,

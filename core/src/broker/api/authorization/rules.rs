@@ -104,6 +104,21 @@ macro_rules! alter_configs {
     }};
 }
 
+/// The rule for the topics of the two APIs that commit offsets.
+macro_rules! committed_topics {
+    ($access:ident, $body:ident, $rejected:ident, $by_id:expr) => {{
+        for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
+            reject_unless!($rejected, $body.topics, code, None, |topic| {
+                let is_unknown = $by_id && $access.topic_name(topic.topic_id).is_none();
+                let named = (topic.name.as_str(), topic.topic_id);
+                !is_unknown
+                    && (code != TOPIC || $access.topic_error(Op::READ, $by_id, named).is_none())
+            });
+        }
+        require(!$body.topics.is_empty() || $rejected.is_empty(), TOPIC)
+    }};
+}
+
 /// This error comes before a denial, once for each name.
 macro_rules! reject_repeated_topics {
     ($rejected:ident, $body:ident) => {
@@ -277,7 +292,7 @@ pub(crate) fn authorize(
         Request::EndTxn(body) => {
             require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?
         }
-        Request::TxnOffsetCommit(body) => txn_offset_commit(access, body, rejected)?,
+        Request::TxnOffsetCommit(body) => txn_offset_commit(access, version, body, rejected)?,
         Request::WriteTxnMarkers(_) => require(
             access.allows_cluster(Op::ALTER) || access.cluster(Op::CLUSTER_ACTION),
             CLUSTER,
@@ -320,6 +335,7 @@ pub(crate) fn authorize(
         | Request::ElectLeaders(_)
         | Request::AlterPartitionReassignments(_)
         | Request::UpdateFeatures(_)
+        | Request::UnregisterController(_)
         | Request::AddRaftVoter(_)
         | Request::RemoveRaftVoter(_) => require(access.cluster(Op::ALTER), CLUSTER)?,
         Request::UnregisterBroker(_) => require(access.may_unregister(), CLUSTER)?,
@@ -355,6 +371,7 @@ pub(crate) fn authorize(
 pub(crate) fn may_commit_offsets(
     access: Option<&Access<'_>>,
     topics: &dyn Topics,
+    version: i16,
     body: &TxnOffsetCommitRequest,
 ) -> bool {
     let allows = |operation, resource, name: &str| {
@@ -363,9 +380,14 @@ pub(crate) fn may_commit_offsets(
     allows(Op::WRITE, ResourceType::TRANSACTIONAL_ID, &body.transactional_id)
         && allows(Op::READ, ResourceType::GROUP, &body.group_id)
         && body.topics.iter().any(|topic| {
-            let count = topics.by_name(&topic.name).map_or(0, |(_, count)| count);
+            let known = if version >= 6 {
+                topics.by_id(topic.topic_id)
+            } else {
+                topics.by_name(&topic.name).map(|(_, count)| (topic.name.as_str(), count))
+            };
+            let (name, count) = known.unwrap_or_default();
             topic.partitions.iter().any(|it| (0..count).contains(&it.partition_index.0))
-                && allows(Op::READ, ResourceType::TOPIC, &topic.name)
+                && allows(Op::READ, ResourceType::TOPIC, name)
         })
 }
 
@@ -448,28 +470,18 @@ fn offset_commit(
     rejected: &mut Rejected,
 ) -> Verdict {
     require(access.group(Op::READ, &body.group_id), GROUP)?;
-    for code in [ErrorCode::UNKNOWN_TOPIC_ID, TOPIC] {
-        reject_unless!(rejected, body.topics, code, None, |topic| {
-            let is_unknown = version >= 10 && access.topic_name(topic.topic_id).is_none();
-            !is_unknown
-                && (code != TOPIC
-                    || access
-                        .topic_error(Op::READ, version >= 10, (&topic.name, topic.topic_id))
-                        .is_none())
-        });
-    }
-    require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)
+    committed_topics!(access, body, rejected, version >= 10)
 }
 
 fn txn_offset_commit(
     access: &mut Access<'_>,
+    version: i16,
     body: &mut TxnOffsetCommitRequest,
     rejected: &mut Rejected,
 ) -> Verdict {
     require(access.transactional_id(Op::WRITE, &body.transactional_id), TRANSACTION)?;
     require(access.group(Op::READ, &body.group_id), GROUP)?;
-    reject_unless!(rejected, body.topics, TOPIC, None, |topic| access.topic(Op::READ, &topic.name));
-    require(!body.topics.is_empty() || rejected.is_empty(), TOPIC)
+    committed_topics!(access, body, rejected, version >= 6)
 }
 
 fn add_partitions_to_txn(

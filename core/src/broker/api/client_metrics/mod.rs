@@ -191,15 +191,15 @@ impl ClientMetrics {
         let (now, interval) = (cx.now(), ms(requested.interval_ms.into()));
         let compression = instance.admit(now, interval, body)?;
         let max_bytes = cx.property(image, TELEMETRY_MAX_BYTES).unsigned_abs() as usize;
-        if body.metrics.len() > max_bytes {
+        if body.metrics.0.len() > max_bytes {
             return Err(ErrorCode::TELEMETRY_TOO_LARGE);
         }
         self.forget_push(client.conn);
         // Without a subscription, no client can make the broker hold anything.
-        if requested.prefixes.is_empty() || body.metrics.is_empty() {
+        if requested.prefixes.is_empty() || body.metrics.0.is_empty() {
             return Ok(());
         }
-        if self.pushed_bytes + body.metrics.len() > PUSHED_BYTES_MAX {
+        if self.pushed_bytes + body.metrics.0.len() > PUSHED_BYTES_MAX {
             if self.warnings.allows(now) {
                 cx.warn(format!(
                     "rejecting client metrics: they would exceed {PUSHED_BYTES_MAX} bytes; \
@@ -217,7 +217,7 @@ impl ClientMetrics {
             address: client.peer.ip().to_canonical(),
             compression,
             // A copy keeps no request's buffer alive.
-            payload: Bytes::copy_from_slice(&body.metrics),
+            payload: Bytes::copy_from_slice(&body.metrics.0),
             max_bytes,
             pushed_at: now,
             expires_at: now.after(LIFETIME_MIN.max(3 * interval)),

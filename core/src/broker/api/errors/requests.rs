@@ -246,7 +246,7 @@ fn fail_transactions(request: &Request, Failure { code: error_code, message, .. 
         Request::AddOffsetsToTxn(_) => with!(add_offsets_to_txn::AddOffsetsToTxnResponse { error_code }).into(),
         Request::EndTxn(_) => with!(end_txn::EndTxnResponse { error_code }).into(),
         Request::TxnOffsetCommit(body) => with!(txn_offset_commit::TxnOffsetCommitResponse { topics: each(&body.topics, |t| {
-            with!(txn_offset_commit::TxnOffsetCommitResponseTopic { name: t.name.clone(), partitions: each(&t.partitions, |p| {
+            with!(txn_offset_commit::TxnOffsetCommitResponseTopic { name: t.name.clone(), topic_id: t.topic_id, partitions: each(&t.partitions, |p| {
                 with!(txn_offset_commit::TxnOffsetCommitResponsePartition { partition_index: p.partition_index, error_code })
             }) })
         }) }).into(),
@@ -332,6 +332,10 @@ fn fail_cluster(
         }
         ApiKey::UnregisterBroker => {
             with!(unregister_broker::UnregisterBrokerResponse { error_code, error_message }).into()
+        }
+        ApiKey::UnregisterController => {
+            with!(unregister_controller::UnregisterControllerResponse { error_code, error_message })
+                .into()
         }
         ApiKey::DescribeQuorum => {
             with!(describe_quorum::DescribeQuorumResponse { error_code, error_message }).into()

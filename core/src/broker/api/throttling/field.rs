@@ -26,7 +26,7 @@ fn of_response(response: &mut Response) -> Option<&mut i32> {
         ListGroups ApiVersions CreateTopics DeleteTopics DeleteRecords InitProducerId OffsetForLeaderEpoch DescribeConfigs AlterConfigs
         AlterReplicaLogDirs DescribeLogDirs CreatePartitions DeleteGroups ElectLeaders IncrementalAlterConfigs AlterPartitionReassignments
         ListPartitionReassignments OffsetDelete UpdateFeatures DescribeCluster UnregisterBroker ConsumerGroupHeartbeat ConsumerGroupDescribe
-        ListConfigResources DescribeTopicPartitions AddRaftVoter RemoveRaftVoter AlterPartition FetchSnapshot BrokerRegistration
+        ListConfigResources DescribeTopicPartitions AddRaftVoter RemoveRaftVoter UnregisterController AlterPartition FetchSnapshot BrokerRegistration
         BrokerHeartbeat AllocateProducerIds ControllerRegistration AssignReplicasToDirs UpdateRaftVoter
         AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit DescribeProducers DescribeTransactions ListTransactions DescribeAcls
         CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials

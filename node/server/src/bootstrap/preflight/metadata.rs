@@ -4,7 +4,7 @@ use super::names;
 use super::segments::{BATCH_BYTES_MAX, batches, batches_from};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::snapshot::SnapshotId;
-use klamm_metadata::controller::bootstrap::METADATA_VERSION;
+use klamm_metadata::controller::bootstrap::{METADATA_VERSION, METADATA_VERSION_OF_DIRECTORIES};
 use klamm_metadata::controller::features::{KRAFT_FEATURE, METADATA_FEATURE, SUPPORTED};
 use klamm_metadata::controller::image::ResourceKind;
 use klamm_metadata::controller::{Image, Record};
@@ -14,9 +14,6 @@ use klamm_protocol::wire::record::Records;
 use klamm_protocol::wire::records::control::ControlRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// 3.7-IV2. Below it, Kafka cannot keep the directory ids that klamm writes.
-const METADATA_VERSION_OF_DIRECTORIES: i16 = 17;
 
 /// What the records amount to. One that contradicts the others is skipped.
 #[derive(Debug, Default)]
@@ -118,7 +115,7 @@ impl Metadata {
             format!(
                 "the feature {}={level} is unknown{}",
                 name.escape_debug(),
-                if is_newer { ": it belongs to Kafka 4.4 or newer" } else { "" }
+                if is_newer { ": it belongs to Kafka 4.5 or newer" } else { "" }
             )
         });
         self.unknown

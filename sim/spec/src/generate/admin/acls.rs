@@ -141,6 +141,11 @@ fn resource(client: &Client<'_>) -> (Resource, String) {
 pub(super) async fn create(client: &mut Client<'_>) -> Outcome {
     let (access, draw) = (access(client).await?, &client.draw);
     let (resource, name) = resource(client);
+    let mut hosts = vec![client.name("nowhere")];
+    // Before Kafka 4.4, a range was taken for a host name. No client is in these.
+    if client.model().cluster.feature("metadata.version") >= 31 {
+        hosts.extend(["192.0.2.0/24", "2001:db8::/32", "192.0.2.0/33"].map(String::from));
+    }
     let creations = entries(client, || {
         let operation =
             if draw.chance(30) { Operation::All } else { draw.pick(resource.operations()) };
@@ -152,7 +157,7 @@ pub(super) async fn create(client: &mut Client<'_>) -> Outcome {
         AclCreation {
             resource_pattern_type: draw.pick(&[LITERAL, PREFIXED]),
             principal: draw.mostly(principal, &[client.name("no-type")]),
-            host: draw.mostly("*".into(), &[client.name("nowhere")]),
+            host: draw.mostly("*".into(), &hosts),
             ..acl
         }
     });

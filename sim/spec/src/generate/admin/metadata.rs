@@ -18,8 +18,23 @@ pub(super) async fn api_versions(client: &mut Client<'_>) -> Outcome {
             .mostly("klamm-spec", &["", "1", "1.0", "-a", "a.", "a b", "a_b", "é"])
             .to_owned()
     };
-    let request =
-        ApiVersionsRequest { client_software_name: text(), client_software_version: text() };
+    let (own, node) = {
+        let model = client.model();
+        (model.cluster.id.clone(), client.draw.any(model.cluster.brokers.keys().copied()))
+    };
+    let unnamed = ApiVersionsRequest::default().node_id;
+    let (node, other) = (node.unwrap_or(unnamed), Some("another".to_owned()));
+    let (cluster_id, node_id) = if client.draw.chance(50) {
+        (None, unnamed)
+    } else {
+        client.draw.mostly((own.clone(), node), &[(other, node), (own, unnamed), (None, node)])
+    };
+    let request = ApiVersionsRequest {
+        client_software_name: text(),
+        client_software_version: text(),
+        cluster_id,
+        node_id,
+    };
     client.send(To::Any, request).await.map(drop)
 }
 

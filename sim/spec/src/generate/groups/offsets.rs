@@ -59,7 +59,8 @@ pub(super) async fn commit_in_transaction(client: &mut Client<'_>) -> Outcome {
             committed_metadata,
         }
     };
-    let topic = |(name, indexes): (_, Vec<_>)| TxnOffsetCommitRequestTopic {
+    let topic = |(name, indexes): (String, Vec<_>)| TxnOffsetCommitRequestTopic {
+        topic_id: client.topic_id(&name),
         name,
         partitions: indexes.into_iter().map(partition).collect(),
     };

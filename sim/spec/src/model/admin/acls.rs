@@ -10,6 +10,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::create_acls::*;
 use klamm_protocol::wire::api::delete_acls::*;
 use klamm_protocol::wire::api::describe_acls::*;
+use std::net::IpAddr;
 
 /// In a filter: any resource type, pattern type, operation or permission.
 pub(crate) const ANY: i8 = 1;
@@ -144,6 +145,15 @@ fn check_authorizer(model: &Model) -> Checked {
     check(model.admin.access != Some(Access::NoAuthorizer), ErrorCode::SECURITY_DISABLED)
 }
 
+/// A host with a slash must be an address range (KIP-1276).
+fn check_host(model: &Model, host: &str) -> Result<(), ErrorCode> {
+    let Some((address, length)) = host.split_once('/') else { return Ok(()) };
+    check(model.cluster.feature("metadata.version") >= 32, ErrorCode::UNSUPPORTED_VERSION)?;
+    let bits = address.parse::<IpAddr>().map(|it| if it.is_ipv4() { 32 } else { 128 });
+    let fits = |bits: u8| length.parse::<u8>().is_ok_and(|it| it <= bits);
+    check(bits.is_ok_and(fits), ErrorCode::INVALID_REQUEST)
+}
+
 impl Rule for CreateAclsRequest {
     fn expect(
         &self,
@@ -155,8 +165,11 @@ impl Rule for CreateAclsRequest {
         for it in self.creations.clone() {
             let is_valid = it.principal.contains(':')
                 && [LITERAL, PREFIXED].contains(&it.resource_pattern_type);
-            let error_code =
-                code(&check_authorizer(model).and(check(is_valid, ErrorCode::INVALID_REQUEST)));
+            let error_code = code(
+                &check_authorizer(model)
+                    .and(check(is_valid, ErrorCode::INVALID_REQUEST))
+                    .and(check_host(model, &it.host)),
+            );
             if error_code.is_none() {
                 model.admin.acls.insert(Acl {
                     resource: it.resource_type,

@@ -53,13 +53,20 @@ impl Rule for ApiVersionsRequest {
             let is_legal = text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
             is_legal && !text.is_empty() && text.trim_matches(['.', '-']) == text
         };
-        if call.version >= 3
-            && !(is_valid(&self.client_software_name) && is_valid(&self.client_software_version))
-        {
-            return Ok(ApiVersionsResponse {
-                error_code: ErrorCode::INVALID_REQUEST,
-                ..Default::default()
-            });
+        let has_valid_names = call.version < 3
+            || (is_valid(&self.client_software_name) && is_valid(&self.client_software_version));
+        let error_code = match (&self.cluster_id, self.node_id) {
+            _ if !has_valid_names => ErrorCode::INVALID_REQUEST,
+            _ if call.version < 5 => ErrorCode::NONE,
+            (None, BrokerId(-1)) => ErrorCode::NONE,
+            (None, _) | (_, BrokerId(-1)) => ErrorCode::INVALID_REQUEST,
+            (cluster, node) if *cluster == model.cluster.id && node == call.broker => {
+                ErrorCode::NONE
+            }
+            _ => ErrorCode::REBOOTSTRAP_REQUIRED,
+        };
+        if !error_code.is_none() {
+            return Ok(ApiVersionsResponse { error_code, ..Default::default() });
         }
         let mut expected = model.cluster.api_versions.clone();
         // These depend on the cluster's client metrics subscriptions, which the model does not

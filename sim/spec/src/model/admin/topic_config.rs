@@ -43,12 +43,15 @@ impl Kind {
             | "remote.log.copy.disable"
             | "remote.log.delete.on.disable" => Self::Boolean,
             "index.interval.bytes" | "max.message.bytes" => int(0),
+            "max.decompressed.message.bytes" => Self::Int { min: 1, max: i32::MAX - 8 },
             "min.insync.replicas" => int(1),
             "segment.index.bytes" => int(4),
             "segment.bytes" => int(1 << 20),
             "retention.bytes" => Self::Long { min: i64::MIN },
             "local.retention.bytes" | "local.retention.ms" => Self::Long { min: -2 },
-            "retention.ms" => Self::Long { min: -1 },
+            "retention.ms" | "remote.copy.lag.bytes" | "remote.copy.lag.ms" => {
+                Self::Long { min: -1 }
+            }
             "delete.retention.ms"
             | "file.delete.delay.ms"
             | "flush.ms"

@@ -145,7 +145,11 @@ impl Rule for DeleteGroupsRequest {
             if result.is_ok() {
                 model.groups.remove(id);
             }
-            results.push(DeletableGroupResult { group_id: id.clone(), error_code: code(result) });
+            results.push(DeletableGroupResult {
+                group_id: id.clone(),
+                error_code: code(result),
+                ..Default::default()
+            });
         }
         order_like(&mut results, &actual.results, |it| it.group_id.clone());
         Ok(DeleteGroupsResponse { results, ..Default::default() })

@@ -63,15 +63,11 @@ impl Model {
 /// The name of a topic, which a request gives by its id from version 10.
 fn resolve<'a>(
     model: &'a Model,
-    call: &Call,
+    version: i16,
     name: &'a String,
     id: Uuid,
 ) -> Result<&'a String, ErrorCode> {
-    if call.version >= 10 {
-        model.topic_name(id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID)
-    } else {
-        Ok(name)
-    }
+    if version >= 10 { model.topic_name(id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID) } else { Ok(name) }
 }
 
 fn readable(
@@ -125,7 +121,9 @@ impl Rule for TxnOffsetCommitRequest {
         let mut errors =
             commit(&without_transaction(self.clone()), Some(self), model, call).into_iter();
         let mut topics = Vec::new();
-        for TxnOffsetCommitRequestTopic { name, partitions } in self.topics.iter().cloned() {
+        for TxnOffsetCommitRequestTopic { name, topic_id, partitions } in
+            self.topics.iter().cloned()
+        {
             let results = partitions.iter().map(|it| it.partition_index).zip(&mut errors);
             let mut partitions: Vec<_> = results
                 .map(|(partition_index, error_code)| TxnOffsetCommitResponsePartition {
@@ -133,19 +131,14 @@ impl Rule for TxnOffsetCommitRequest {
                     error_code,
                 })
                 .collect();
-            order_like(
-                &mut partitions,
-                &entry(&actual.topics, |it| it.name == name).partitions,
-                |it| it.partition_index,
-            );
-            for (own, shown) in
-                partitions.iter_mut().zip(entry(&actual.topics, |it| it.name == name).partitions)
-            {
+            let actual = entry(&actual.topics, |it| it.name == name && it.topic_id == topic_id);
+            order_like(&mut partitions, &actual.partitions, |it| it.partition_index);
+            for (own, shown) in partitions.iter_mut().zip(actual.partitions) {
                 own.error_code = model.verification_error(own.error_code, shown.error_code);
             }
-            topics.push(TxnOffsetCommitResponseTopic { name, partitions });
+            topics.push(TxnOffsetCommitResponseTopic { name, topic_id, partitions });
         }
-        order_like(&mut topics, &actual.topics, |it| it.name.clone());
+        order_like(&mut topics, &actual.topics, |it| (it.name.clone(), it.topic_id));
         Ok(TxnOffsetCommitResponse { topics, ..Default::default() })
     }
 }
@@ -164,11 +157,12 @@ fn without_transaction(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
             committed_metadata,
         }
     };
-    let topic = |TxnOffsetCommitRequestTopic { name, partitions }| OffsetCommitRequestTopic {
-        name,
-        topic_id: Uuid::ZERO,
-        partitions: partitions.into_iter().map(partition).collect(),
-    };
+    let topic =
+        |TxnOffsetCommitRequestTopic { name, topic_id, partitions }| OffsetCommitRequestTopic {
+            name,
+            topic_id,
+            partitions: partitions.into_iter().map(partition).collect(),
+        };
     let TxnOffsetCommitRequest {
         group_id,
         generation_id,
@@ -188,6 +182,11 @@ fn without_transaction(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
     }
 }
 
+/// Version 6 of TxnOffsetCommit has the topic ids and the errors of version 10 of OffsetCommit.
+fn commit_version(transaction: Option<&TxnOffsetCommitRequest>, call: &Call) -> i16 {
+    if transaction.is_some() && call.version >= 6 { 10 } else { call.version }
+}
+
 /// Returns the error of each partition. The broker's own checks precede the coordinator's, which
 /// fail all remaining partitions.
 fn commit(
@@ -201,9 +200,9 @@ fn commit(
     });
     let authorized = check(may_write, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         .and(model.authorize_group(Operation::Read, &request.group_id));
-    let mut commits = Vec::new();
+    let (version, mut commits) = (commit_version(transaction, call), Vec::new());
     for topic in &request.topics {
-        let name = authorized.and(resolve(model, call, &topic.name, topic.topic_id));
+        let name = authorized.and(resolve(model, version, &topic.name, topic.topic_id));
         commits.extend(topic.partitions.iter().map(|it| {
             Ok(Commit {
                 partition: readable(model, name?, it.partition_index)?,
@@ -239,7 +238,13 @@ fn write(
     if let Some(transaction) = transaction {
         model.verify_offset_commit(transaction, call.version)?;
     }
-    check_committer(request, transaction.is_some(), &commits, model, call.version)?;
+    check_committer(
+        request,
+        transaction.is_some(),
+        &commits,
+        model,
+        commit_version(transaction, call),
+    )?;
     if !model.groups.exists(id) {
         model.groups.exclude_if(commits.is_empty(), Unspecified::UnwrittenChange);
         model.groups.classic.entry(id.clone()).or_default();
@@ -279,7 +284,7 @@ fn check_committer(
             ErrorCode::REBALANCE_IN_PROGRESS,
         );
     }
-    // Older versions, and all those of TxnOffsetCommit, lack the errors of the consumer protocol.
+    // Older versions lack the errors of the consumer protocol.
     let newer = |error| if version >= 9 { error } else { ErrorCode::ILLEGAL_GENERATION };
     let group = model.groups.consumer.get(id).ok_or(newer(ErrorCode::GROUP_ID_NOT_FOUND))?;
     let member = group.members.get(&request.member_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
@@ -430,7 +435,7 @@ fn fetch(
     let mut topics = Vec::new();
     for topic in request.topics.clone().unwrap_or_else(|| committed_topics(offsets, model, call)) {
         let look_up = |index| {
-            let name = admitted.and(resolve(model, call, &topic.name, topic.topic_id))?;
+            let name = admitted.and(resolve(model, call.version, &topic.name, topic.topic_id))?;
             check(
                 model.allows(Operation::Describe, Resource::Topic, name),
                 ErrorCode::TOPIC_AUTHORIZATION_FAILED,

@@ -169,7 +169,11 @@ fn a_committed_offset_stays_and_a_deleted_one_does_not_return() {
     }];
     assert!(accepts(checker, 9, request, OffsetCommitResponse { topics, ..Default::default() }));
     assert!(!fetches(checker, -1) && fetches(checker, 0));
-    let results = vec![DeletableGroupResult { group_id: "g".into(), error_code: ErrorCode::NONE }];
+    let results = vec![DeletableGroupResult {
+        group_id: "g".into(),
+        error_code: ErrorCode::NONE,
+        ..Default::default()
+    }];
     assert!(accepts(
         checker,
         2,

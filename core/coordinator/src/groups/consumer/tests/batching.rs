@@ -1,6 +1,6 @@
 //! Large groups compute one assignment for many joins and leaves.
 
-use super::super::batching::{INTERVAL, SMALL_GROUP_MAX};
+use super::super::batching::SMALL_GROUP_MAX;
 use super::*;
 use crate::groups::capacity::{ENTRY_BYTES, Growth};
 use std::cell::Cell;
@@ -76,8 +76,10 @@ fn a_delayed_join_or_leave_makes_no_pass_over_the_members() {
     let (table, consumers) = large_group();
     let topics = Counted(&table.catalog, Cell::new(0));
     let ctx = Context { topics: &topics, ..table.context() };
-    let (joined, _) =
-        table.group.plan_heartbeat(&consumer(PARTITIONS).heartbeat, ctx).expect("it is admitted");
+    let (joined, _) = table
+        .group
+        .plan_heartbeat(&consumer(PARTITIONS).heartbeat, INTERVAL, ctx)
+        .expect("it is admitted");
     let left = table.group.plan_leave(&consumers[0].leave(), ctx).expect("a member");
     assert_eq!(topics.1.get(), 0);
     let next = Change::Epoch(Some(Epoch { epoch: table.group.epoch() + 1, ..table.group.epoch }));
@@ -131,7 +133,7 @@ fn a_join_leaves_room_for_the_partitions_of_members_that_left() {
     let growth = |table: &Table| {
         let (changes, _) = table
             .group
-            .plan_heartbeat(&consumer(PARTITIONS + 1).heartbeat, table.context())
+            .plan_heartbeat(&consumer(PARTITIONS + 1).heartbeat, INTERVAL, table.context())
             .expect("it is admitted");
         let Growth::Members(bytes) = table.group.growth("g", &changes) else {
             panic!("a join adds a member")

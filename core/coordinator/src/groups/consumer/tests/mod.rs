@@ -32,6 +32,8 @@ impl Topics for Catalog {
 }
 
 const T: Uuid = Uuid([1; 16]);
+/// The assignment interval.
+const INTERVAL: Duration = Duration::from_secs(1);
 const U: Uuid = Uuid([2; 16]);
 
 /// A group, its clock and topics, and everything that was written.
@@ -77,7 +79,8 @@ impl Table {
     }
 
     fn send(&mut self, heartbeat: &Heartbeat) -> Result<HeartbeatResult, ApiError> {
-        let (changes, heartbeat_result) = self.group.plan_heartbeat(heartbeat, self.context())?;
+        let (changes, heartbeat_result) =
+            self.group.plan_heartbeat(heartbeat, INTERVAL, self.context())?;
         let has_new_assignment = heartbeat.epoch == 0
             || changes.iter().any(|change| matches!(change, Change::Current(..)));
         self.write(changes);
