@@ -94,6 +94,9 @@ fn round_trip(c: &Captured) -> Option<&'static str> {
         assert_eq!((header.api, header.version), (api, version), "{what}");
         encode_request(&header, &body)
     } else {
+        // A broker that lacks a version of ApiVersions returns UNSUPPORTED_VERSION in version 0.
+        let version =
+            if api == ApiKey::ApiVersions && c.frame[4..6] == [0, 35] { 0 } else { version };
         let (correlation, body) = decode_response(api, version, c.frame.clone())
             .unwrap_or_else(|e| panic!("{what}: {e:?}"));
         encode_response(correlation, version, &body)

@@ -17,7 +17,6 @@ use klamm_protocol::address::Address;
 use klamm_protocol::id::Offset;
 use klamm_protocol::probe;
 use klamm_protocol::wire::records::control::FIRST_CHECKPOINT;
-use klamm_protocol::wire::records::metadata::MetadataRecord;
 use klamm_protocol::wire::records::raft::VotersRecordVoter;
 use std::time::Duration;
 
