@@ -6,6 +6,7 @@ mod clocks;
 mod cluster;
 mod dead_letters;
 mod disk_space;
+mod features;
 mod frames;
 mod gauges;
 mod group_acls;

@@ -187,12 +187,6 @@ impl Image {
         self.configs.get(resource).unwrap_or(&NONE)
     }
 
-    /// Whether share groups can have dead letters (KIP-1191).
-    #[must_use]
-    pub fn has_dead_letters(&self) -> bool {
-        self.features().get(SHARE_FEATURE).is_some_and(|level| *level >= 2)
-    }
-
     /// All resources that have configs.
     pub fn configured(&self) -> impl Iterator<Item = &Resource> {
         self.configs.keys()
@@ -350,6 +344,9 @@ impl Image {
             Record::UnfenceBroker(record) => self.fence(record.id, record.epoch, false),
             Record::ClearElr(record) => Ok(self.clear_elr(&record.topic_name)),
             Record::RegisterController(record) => Ok(self.register_controller(record)),
+            Record::UnregisterController(record) => {
+                self.unregister_controller(record.controller_id)
+            }
             Record::NoOp(record) if !record.klamm_handovers.is_empty() => {
                 Ok(Change::HandoversRequested { leaderships: record.klamm_handovers.clone() })
             }
@@ -442,6 +439,15 @@ impl Image {
         };
         self.controllers.insert(record.controller_id, registration);
         Change::Other
+    }
+
+    fn unregister_controller(&mut self, id: BrokerId) -> Result<Change, ReplayError> {
+        match self.controllers.remove(&id) {
+            Some(_) => Ok(Change::Other),
+            None => {
+                replay_error(format!("cannot unregister controller {id}: it is not registered"))
+            }
+        }
     }
 
     fn change_registration(
