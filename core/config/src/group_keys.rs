@@ -37,10 +37,19 @@ table! {
     /// How long the coordinator waits for a heartbeat before it removes a member of a share group.
     SHARE_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1);
         inherits &[keys::GROUP_SHARE_SESSION_TIMEOUT_MS.key],
+    /// The changelog lag up to which a member of a streams group counts a warm-up task as caught
+    /// up. It is sent to the members.
+    STREAMS_ACCEPTABLE_RECOVERY_LAG: Long = 10_000; valid AtLeast(0); is_internal true;
+        inherits &[keys::GROUP_STREAMS_ACCEPTABLE_RECOVERY_LAG.key],
     /// The least time between two assignments of a streams group with more than 100 members. At
     /// most 15000.
     STREAMS_ASSIGNMENT_INTERVAL_MS: Int = 1000; valid AtLeast(0);
         inherits &[keys::GROUP_STREAMS_ASSIGNMENT_INTERVAL_MS.key],
+    /// The task assignor of a streams group. There is only `sticky`.
+    STREAMS_ASSIGNOR_NAME: String; inherits &[keys::GROUP_STREAMS_ASSIGNORS.key],
+    /// Has no effect: the coordinator computes assignments on its own thread.
+    STREAMS_ASSIGNOR_OFFLOAD_ENABLE: Boolean = true; is_internal true;
+        inherits &[keys::GROUP_STREAMS_ASSIGNOR_OFFLOAD_ENABLE.key],
     /// The heartbeat interval given to the members of a streams group.
     STREAMS_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1);
         inherits &[keys::GROUP_STREAMS_HEARTBEAT_INTERVAL_MS.key],
@@ -51,8 +60,18 @@ table! {
     /// The number of standby tasks for each stateful task of a streams group.
     STREAMS_NUM_STANDBY_REPLICAS: Int = 0; valid AtLeast(0);
         inherits &[keys::GROUP_STREAMS_NUM_STANDBY_REPLICAS.key],
+    /// Has no effect: as in Kafka 4.4, no warm-up tasks are assigned.
+    STREAMS_NUM_WARMUP_REPLICAS: Int = 2; valid AtLeast(0); is_internal true;
+        inherits &[keys::GROUP_STREAMS_NUM_WARMUP_REPLICAS.key],
+    /// The client tags that the members of a streams group should have. A member without one gets
+    /// the status `MISSING_CLIENT_TAGS`. The assignor does not use them.
+    STREAMS_RACK_AWARE_ASSIGNMENT_TAGS: List = "";
+        inherits &[keys::GROUP_STREAMS_RACK_AWARE_ASSIGNMENT_TAGS.key],
     /// How long the coordinator waits for a heartbeat before it removes a member of a streams
     /// group.
     STREAMS_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1);
         inherits &[keys::GROUP_STREAMS_SESSION_TIMEOUT_MS.key],
+    /// How often the members of a streams group report the changelog offsets of their tasks.
+    STREAMS_TASK_OFFSET_INTERVAL_MS: Int = 60_000; valid AtLeast(1); is_internal true;
+        inherits &[keys::GROUP_STREAMS_TASK_OFFSET_INTERVAL_MS.key],
 }

@@ -191,7 +191,13 @@ table! {
     GROUP_SHARE_RECORD_LOCK_DURATION_MS: Int = 30_000; valid AtLeast(1),
     /// How long the coordinator waits for a heartbeat before it removes a member of a share group.
     GROUP_SHARE_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1),
+    /// The changelog lag up to which a member of a streams group counts a warm-up task as caught
+    /// up. It is sent to the members.
+    GROUP_STREAMS_ACCEPTABLE_RECOVERY_LAG: Long = 10_000; valid AtLeast(0),
     GROUP_STREAMS_ASSIGNMENT_INTERVAL_MS: String = "1000"; class Ignored; is_dynamic true,
+    GROUP_STREAMS_ASSIGNOR_OFFLOAD_ENABLE: String = "true"; class Ignored; is_dynamic true,
+    /// The task assignors for streams groups.
+    GROUP_STREAMS_ASSIGNORS: List = "sticky"; valid Words(&["sticky"]),
     /// The heartbeat interval given to the members of a streams group.
     GROUP_STREAMS_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1),
     /// How long the coordinator waits for more members before it assigns the tasks of a streams
@@ -206,16 +212,27 @@ table! {
     GROUP_STREAMS_MAX_SIZE: Int = 2_147_483_647; valid AtLeast(1),
     /// The largest `streams.num.standby.replicas` that a group can set.
     GROUP_STREAMS_MAX_STANDBY_REPLICAS: Int = 2; valid AtLeast(0),
+    /// The largest `streams.num.warmup.replicas` that a group can set.
+    GROUP_STREAMS_MAX_WARMUP_REPLICAS: Int = 20; valid AtLeast(0),
     GROUP_STREAMS_MIN_ASSIGNMENT_INTERVAL_MS: String = "0"; class Ignored,
     /// The smallest `streams.heartbeat.interval.ms` that a group can set.
     GROUP_STREAMS_MIN_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1),
     /// The smallest `streams.session.timeout.ms` that a group can set.
     GROUP_STREAMS_MIN_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1),
+    /// The smallest `streams.task.offset.interval.ms` that a group can set.
+    GROUP_STREAMS_MIN_TASK_OFFSET_INTERVAL_MS: Int = 15_000; valid AtLeast(1),
     /// The number of standby tasks for each stateful task of a streams group.
     GROUP_STREAMS_NUM_STANDBY_REPLICAS: Int = 0; valid AtLeast(0),
+    GROUP_STREAMS_NUM_WARMUP_REPLICAS: String = "2"; class Ignored,
+    /// The client tags that the members of a streams group should have. A member without one gets
+    /// the status `MISSING_CLIENT_TAGS`. The assignor does not use them.
+    GROUP_STREAMS_RACK_AWARE_ASSIGNMENT_TAGS: List = "",
     /// How long the coordinator waits for a heartbeat before it removes a member of a streams
     /// group.
     GROUP_STREAMS_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1),
+    /// How often the members of a streams group report the changelog offsets of their tasks.
+    GROUP_STREAMS_TASK_OFFSET_INTERVAL_MS: Int = 60_000; valid AtLeast(1),
+    GROUP_STREAMS_TOPOLOGY_DESCRIPTION_PLUGIN_CLASS: String; class Ignored,
     /// Users with full access to the HTTP port, as `name:password,...`. If it is set, only health
     /// checks need no login.
     HTTP_BASIC_AUTH_USERS: Password,

@@ -177,6 +177,7 @@ errors! {
     131 STREAMS_INVALID_TOPOLOGY_EPOCH fatal "the topology epoch is not valid",
     132 STREAMS_TOPOLOGY_FENCED fatal "the topology epoch is stale",
     133 SHARE_SESSION_LIMIT_REACHED retry "there are too many share sessions",
+    135 STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED fatal "the topology description could not be stored",
 }
 
 impl ErrorCode {

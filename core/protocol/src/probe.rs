@@ -674,6 +674,8 @@ mutants! {
     StreamsTopicsUnwatched = "streams-topics-unwatched",
     /// A streams group is not loaded if its offsets come first in the log (KAFKA-20254).
     StreamsAfterOffsetsUnloaded = "streams-after-offsets-unloaded",
+    /// A static member of a streams group loses its tasks when it leaves temporarily.
+    StreamsStaticMemberRemoved = "streams-static-member-removed",
     /// `retention.bytes` counts records that are in both tiers twice (KAFKA-20732).
     RemoteBytesCountedTwice = "remote-bytes-counted-twice",
     /// Failed uploads count towards `retention.bytes` (KAFKA-17062).

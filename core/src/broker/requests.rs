@@ -214,6 +214,7 @@ impl Broker {
             | Request::ShareGroupHeartbeat(_)
             | Request::ShareGroupDescribe(_)
             | Request::StreamsGroupDescribe(_)
+            | Request::StreamsGroupTopologyDescriptionUpdate(_)
             | Request::AlterShareGroupOffsets(_)
             | Request::DeleteShareGroupOffsets(_) => {
                 let sender = (token, api.connections.peer_ip(token.conn), restricted);

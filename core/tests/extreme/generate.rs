@@ -355,13 +355,21 @@ impl Generator {
             Request::StreamsGroupHeartbeat(r) => {
                 (r.group_id, r.member_id, r.process_id, r.rebalance_timeout_ms) = (g.name("streams"), g.name("m"), g.filter("p"), g.number());
                 (r.active_tasks, r.standby_tasks, r.warmup_tasks) = (Some(Vec::new()), Some(Vec::new()), Some(Vec::new()));
+                r.instance_id = g.filter("i");
+                g.list(r.task_offsets.insert(Vec::new()), |g, t| {
+                    (t.subtopology_id, t.partition, t.offset) = (g.name("0"), g.index(), Offset(g.pick(&[i64::MIN, 0, i64::MAX])));
+                });
                 g.list(&mut r.topology.insert(Default::default()).subtopologies, |g, s| {
                     (s.subtopology_id, s.source_topics) = (g.name("0"), vec![g.name("t")]);
                     g.list(&mut s.repartition_source_topics, |g, t| (t.name, t.partitions) = (g.name("r"), g.number()));
                     g.list(&mut s.state_changelog_topics, |g, t| t.name = g.name("c"));
                 });
             }
-            Request::StreamsGroupDescribe(r) => g.list(&mut r.group_ids, |g, id| *id = g.name("streams")),
+            Request::StreamsGroupDescribe(r) => { r.include_topology_description = g.pick(&[false, true]); g.list(&mut r.group_ids, |g, id| *id = g.name("streams")) }
+            Request::StreamsGroupTopologyDescriptionUpdate(r) => {
+                (r.group_id, r.member_id, r.topology_epoch) = (g.name("streams"), g.name("m"), g.number());
+                g.list(&mut r.topology_description.subtopologies, |g, s| g.list(&mut s.nodes, |g, n| n.name = g.name("source")));
+            }
             Request::ShareFetch(r) => {
                 (r.group_id, r.member_id, r.max_records, r.max_bytes) = (g.filter("workers"), Some(g.name("m")), g.number(), g.number());
                 g.list(&mut r.topics, |g, t| { t.topic_id = g.topic_id(); g.list(&mut t.partitions, |g, p| p.partition_index = g.index()) });
@@ -495,7 +503,7 @@ fn empty(api: ApiKey) -> Request {
         AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslHandshake
         SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas
         DescribeUserScramCredentials AlterUserScramCredentials DescribeProducers DescribeTransactions ListTransactions
-        StreamsGroupHeartbeat StreamsGroupDescribe
+        StreamsGroupHeartbeat StreamsGroupDescribe StreamsGroupTopologyDescriptionUpdate
         ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge InitializeShareGroupState ReadShareGroupState WriteShareGroupState
         DeleteShareGroupState ReadShareGroupStateSummary DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets
         ReportHealth ReportLogEnds DescribeCompaction FetchProducerState

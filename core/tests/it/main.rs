@@ -20,6 +20,7 @@ mod security;
 mod sessions;
 mod settings;
 mod snapshots;
+mod streams;
 #[expect(clippy::unwrap_used, reason = "a panic in a helper fails its test")]
 mod transactions;
 mod trio;

@@ -103,6 +103,8 @@ impl Plan {
             ),
             compaction: compaction::compaction(&mut rng::stream(seed, "compaction")),
             shares_topics: rng::stream(seed, "shared topics").random_ratio(2, 3),
+            has_static_streams_members: rng::stream(seed, "static streams members")
+                .random_ratio(2, 3),
             tiering: tiering::tiering(seed),
             look_at: None,
             load: LOAD,

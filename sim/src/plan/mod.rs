@@ -175,6 +175,9 @@ pub struct Plan {
     /// Whether clients also use the partitions of other workloads, so that features interact.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shares_topics: bool,
+    /// Whether some members of the streams groups, if the run has any, are static.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_static_streams_members: bool,
     /// Tiered storage, if the run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiering: Option<TieringKnobs>,

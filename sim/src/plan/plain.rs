@@ -29,6 +29,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.fetch_sessions = None,
     |plan| plan.compaction = None,
     |plan| plan.shares_topics = false,
+    |plan| plan.has_static_streams_members = false,
     |plan| plan.tiering = None,
     |plan| plan.tiering.iter_mut().for_each(|knobs| (knobs.faults, knobs.outage) = (0, None)),
     |plan| plan.tiering.iter_mut().for_each(|knobs| (knobs.swap, knobs.damaged_at) = (None, None)),

@@ -246,11 +246,12 @@ apis! {
     85 WriteShareGroupState: 0..=1, flexible 0, write_share_group_state::{WriteShareGroupStateRequest, WriteShareGroupStateResponse};
     86 DeleteShareGroupState: 0..=0, flexible 0, delete_share_group_state::{DeleteShareGroupStateRequest, DeleteShareGroupStateResponse};
     87 ReadShareGroupStateSummary: 0..=1, flexible 0, read_share_group_state_summary::{ReadShareGroupStateSummaryRequest, ReadShareGroupStateSummaryResponse};
-    88 StreamsGroupHeartbeat: 0..=0, flexible 0, streams_group_heartbeat::{StreamsGroupHeartbeatRequest in Box, StreamsGroupHeartbeatResponse};
-    89 StreamsGroupDescribe: 0..=0, flexible 0, streams_group_describe::{StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
+    88 StreamsGroupHeartbeat: 0..=1, flexible 0, streams_group_heartbeat::{StreamsGroupHeartbeatRequest in Box, StreamsGroupHeartbeatResponse};
+    89 StreamsGroupDescribe: 0..=1, flexible 0, streams_group_describe::{StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
     90 DescribeShareGroupOffsets: 0..=1, flexible 0, describe_share_group_offsets::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
     91 AlterShareGroupOffsets: 0..=0, flexible 0, alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
     92 DeleteShareGroupOffsets: 0..=0, flexible 0, delete_share_group_offsets::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+    93 StreamsGroupTopologyDescriptionUpdate: 0..=0, flexible 0, streams_group_topology_description_update::{StreamsGroupTopologyDescriptionUpdateRequest, StreamsGroupTopologyDescriptionUpdateResponse};
 
     32000 ReportHealth: 0..=0, flexible 0, klamm::{ReportHealthRequest, ReportHealthResponse};
     32001 ReportLogEnds: 0..=0, flexible 0, klamm::{ReportLogEndsRequest, ReportLogEndsResponse};
@@ -278,7 +279,12 @@ impl ApiKey {
 
     /// Whether clients send it for a streams group.
     pub fn is_streams_group(self) -> bool {
-        matches!(self, Self::StreamsGroupHeartbeat | Self::StreamsGroupDescribe)
+        matches!(
+            self,
+            Self::StreamsGroupHeartbeat
+                | Self::StreamsGroupDescribe
+                | Self::StreamsGroupTopologyDescriptionUpdate
+        )
     }
 
     /// Whether clients send it for a share group.

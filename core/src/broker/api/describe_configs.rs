@@ -186,7 +186,12 @@ impl Configs<'_> {
             let value = synonyms.first().and_then(|first| first.value.clone());
             describe_key(key, value, false, synonyms)
         };
-        group_keys::ALL.iter().copied().map(entry).collect()
+        let shown = |key: &&Key| {
+            let is_inherited =
+                key.inherits.iter().any(|it| self.config.fixed.contains_key(it.name));
+            !key.is_internal || own.contains_key(key.name) || is_inherited
+        };
+        group_keys::ALL.iter().copied().filter(shown).map(entry).collect()
     }
 
     fn describe_subscription(&self, name: &str) -> Described {

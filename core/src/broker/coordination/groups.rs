@@ -21,6 +21,7 @@ use klamm_protocol::wire::api::consumer_group_describe::{
     ConsumerGroupDescribeResponse, DescribedGroup,
 };
 use klamm_protocol::wire::api::consumer_group_heartbeat::ConsumerGroupHeartbeatResponse;
+use klamm_protocol::wire::api::streams_group_topology_description_update::StreamsGroupTopologyDescriptionUpdateResponse;
 use klamm_protocol::{Request, RequestHeader};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -100,6 +101,15 @@ impl GroupRuntime {
             Request::StreamsGroupDescribe(body) => {
                 groups.describe_streams_groups(now, &caller, body)
             }
+            // As in Kafka without a plugin. No heartbeat response asks for a description.
+            Request::StreamsGroupTopologyDescriptionUpdate(_) => cx.reply(
+                token,
+                StreamsGroupTopologyDescriptionUpdateResponse {
+                    error_code: ErrorCode::UNSUPPORTED_VERSION,
+                    error_message: Some("The broker does not store topology descriptions.".into()),
+                    ..Default::default()
+                },
+            ),
             Request::AlterShareGroupOffsets(body) => {
                 groups.alter_share_offsets(now, token, &body, image)
             }

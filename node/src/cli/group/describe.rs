@@ -117,10 +117,8 @@ async fn ask_for_streams_group(
     if admin.negotiate(at, ApiKey::StreamsGroupDescribe, 0).await.is_err() {
         return Ok(None);
     }
-    let request = StreamsGroupDescribeRequest {
-        group_ids: vec![name.to_owned()],
-        include_authorized_operations: false,
-    };
+    let request =
+        StreamsGroupDescribeRequest { group_ids: vec![name.to_owned()], ..Default::default() };
     let response = admin.call_at(at, request, 0).await?;
     let Some(group) = response.groups.into_iter().find(|group| !is_other_type(group.error_code))
     else {

@@ -35,10 +35,7 @@ pub(super) async fn owners(
             ShareGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
             1,
         ),
-        "streams" => (
-            StreamsGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
-            0,
-        ),
+        "streams" => (StreamsGroupDescribeRequest { group_ids, ..Default::default() }.into(), 0),
         _ => (
             DescribeGroupsRequest { groups: group_ids, include_authorized_operations: false }
                 .into(),

@@ -158,6 +158,7 @@ const WITHOUT_RULE: &[ApiKey] = &[
     ApiKey::DeleteShareGroupOffsets,
     ApiKey::StreamsGroupHeartbeat,
     ApiKey::StreamsGroupDescribe,
+    ApiKey::StreamsGroupTopologyDescriptionUpdate,
 ];
 
 /// APIs that nodes send to each other.

@@ -1,5 +1,5 @@
-//! A streams group waits for its source topic, gets its internal topics, spreads its tasks, and
-//! stops when the source grows.
+//! A streams group waits for its source topic, gets its internal topics, spreads its tasks, keeps
+//! those of a static member that restarts, and stops when the source grows.
 
 use super::Cluster;
 use crate::workload::script::{Outcome, require, require_ok};
@@ -22,8 +22,10 @@ const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let coordinator = cluster.coordinator(cluster.entry, 0, GROUP).await?;
+    let is_static = cluster.plan.has_static_streams_members;
     let member = |(name, process): (&str, _)| {
         StreamsMember::new(cluster.fork(), GROUP, (name.to_owned(), process), topology(cluster))
+            .with_instance((is_static && process == "b").then_some("b-1"))
     };
     let mut members = [("a1", "a"), ("b1", "b"), ("a2", "a")].map(member);
     require(
@@ -50,6 +52,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     }
     settle(cluster, coordinator, &mut members, 2).await?;
     commit_with_old_epoch(coordinator, &members, first_epoch).await?;
+    if is_static {
+        let rival = member(("b2", "b")).heartbeat(coordinator, true).await;
+        require("a join with an instance id in use succeeds", rival.is_ok(), false)?;
+        restart_static_member(coordinator, &mut members).await?;
+    }
     members[2].leave(coordinator).await?;
     settle(cluster, coordinator, &mut members[..2], 2).await?;
 
@@ -82,6 +89,19 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         cluster.delete_topic(topic).await?;
     }
     Ok(())
+}
+
+/// While the second member is away and after its return, no member's epoch or tasks change.
+async fn restart_static_member(coordinator: u32, members: &mut [StreamsMember]) -> Outcome {
+    let state = |members: &[StreamsMember]| -> Vec<_> {
+        members.iter().map(|member| (member.epoch(), member.tasks().clone())).collect()
+    };
+    let before = state(members);
+    members[1].restart(coordinator).await?;
+    for at in [0, 2, 1, 0, 2] {
+        members[at].heartbeat(coordinator, true).await?;
+    }
+    require("the epochs and tasks after a static member's restart", state(members), before)
 }
 
 /// Each member commits with the epoch in which the first member was alone.

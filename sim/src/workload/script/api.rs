@@ -114,7 +114,7 @@ apis! {
     ShareAcknowledge v 2: share_acknowledge::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
     ShareFetch v 2: share_fetch::{ShareFetchRequest, ShareFetchResponse};
     ShareGroupHeartbeat v 1: share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-    StreamsGroupHeartbeat v 0: streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
+    StreamsGroupHeartbeat v 1: streams_group_heartbeat::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
     SyncGroup v 5: sync_group::{SyncGroupRequest, SyncGroupResponse};
     TxnOffsetCommit v 3: txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
     UpdateFeatures v 1: update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};

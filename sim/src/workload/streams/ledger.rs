@@ -9,6 +9,8 @@ use klamm_protocol::time::Instant;
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub(super) process: &'static str,
+    /// The instance id of a static member that has joined.
+    pub(super) instance: Option<&'static str>,
     pub(super) tasks: SortedSet<Task>,
     /// After this, a coordinator that the member does not know of may have expired its session.
     pub(super) until: Instant,
@@ -23,7 +25,8 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// A task is active on one member at most, and a process has one copy of it at most.
+    /// A task is active on one member at most, and a process has one copy of it at most. An instance
+    /// id has one member.
     pub(super) fn claim(
         &mut self,
         now: Instant,
@@ -39,6 +42,12 @@ impl Ledger {
         for ((_, other), theirs) in
             self.claims.iter().filter(|((group, _), _)| *group == key.0 && now < claim.until)
         {
+            if let Some(instance) = claim.instance.filter(|it| theirs.instance == Some(*it)) {
+                return Err(format!(
+                    "an instance id has two members [{instance} has {} and {other}]",
+                    key.1
+                ));
+            }
             let same = |ours: &&Task| {
                 theirs.tasks.iter().find(|it| {
                     (&it.subtopology, it.partition) == (&ours.subtopology, ours.partition)
@@ -61,5 +70,23 @@ impl Ledger {
         }
         self.claims.insert(key, claim);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_live_members_with_one_instance_id_are_reported() {
+        let mut ledger = Ledger::default();
+        let mut join = |now, name: &str| {
+            let (tasks, until) = (SortedSet::new(), Instant(now + 10));
+            let claim = Claim { process: "p", instance: Some("i"), tasks, until };
+            ledger.claim(Instant(now), ("g", name.to_owned()), claim)
+        };
+        assert_eq!(join(0, "a"), Ok(()));
+        assert_eq!(join(9, "b"), Err("an instance id has two members [i has b and a]".to_owned()));
+        assert_eq!(join(10, "b"), Ok(()));
     }
 }

@@ -15,6 +15,12 @@ use std::time::Duration;
 /// s, on a clock that may be fast.
 const LEASE: Duration = Duration::from_secs(40);
 
+const LEAVE: i32 = -1;
+const STATIC_LEAVE: i32 = -2;
+/// After these errors, the member's id is of no further use.
+const FENCED: [ErrorCode; 3] =
+    [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::FENCED_MEMBER_EPOCH, ErrorCode::FENCED_INSTANCE_ID];
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Task {
     pub(crate) subtopology: String,
@@ -22,11 +28,18 @@ pub(crate) struct Task {
     pub(crate) is_active: bool,
 }
 
+impl Task {
+    fn in_other_role(&self) -> Self {
+        Self { is_active: !self.is_active, ..self.clone() }
+    }
+}
+
 pub(crate) struct StreamsMember {
     script: Script,
     group: &'static str,
     name: String,
     process: &'static str,
+    instance: Option<&'static str>,
     topology: Topology,
     /// Part of its id, which changes whenever it has lost its tasks.
     incarnation: u32,
@@ -49,6 +62,7 @@ impl StreamsMember {
             group,
             name,
             process,
+            instance: None,
             topology,
             incarnation: 0,
             epoch: 0,
@@ -56,6 +70,11 @@ impl StreamsMember {
             running,
             lease_until: None,
         }
+    }
+
+    /// With an instance id, the member is static.
+    pub(crate) fn with_instance(self, instance: Option<&'static str>) -> Self {
+        Self { instance, ..self }
     }
 
     fn id(&self) -> String {
@@ -73,6 +92,9 @@ impl StreamsMember {
     /// Joins or stays in the group, and returns the status codes. If `revokes` is set, it first
     /// stops the tasks that are no longer assigned to it.
     pub(crate) async fn heartbeat(&mut self, coordinator: u32, revokes: bool) -> Outcome<Vec<i8>> {
+        if self.epoch < 0 {
+            self.leave_with(coordinator, self.epoch).await?;
+        }
         if revokes {
             self.running.clone_from(&self.assigned);
             self.report();
@@ -84,9 +106,7 @@ impl StreamsMember {
         let response =
             self.script.call(coordinator, self.request()).await.inspect_err(|_| self.report())?;
         self.lease_until = Some(lease_until);
-        if [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::FENCED_MEMBER_EPOCH]
-            .contains(&response.error_code)
-        {
+        if FENCED.contains(&response.error_code) {
             self.leave(coordinator).await?;
         }
         require_ok("StreamsGroupHeartbeat", response.error_code)?;
@@ -110,6 +130,7 @@ impl StreamsMember {
             group_id: self.group.to_owned(),
             member_id: self.id(),
             member_epoch: self.epoch,
+            instance_id: self.instance.map(str::to_owned),
             rebalance_timeout_ms: 45_000,
             topology: (self.epoch == 0).then(|| self.topology.clone()),
             process_id: Some(self.process.to_owned()),
@@ -137,13 +158,24 @@ impl StreamsMember {
                 is_active,
             }));
         }
-        self.running.extend(self.assigned.iter().cloned());
+        // A standby becomes active in place, and an active task a standby only when it is revoked.
+        for task in &self.assigned {
+            let other = task.in_other_role();
+            let is_changing = self.running.contains(&other) && !self.assigned.contains(&other);
+            if is_changing && task.is_active {
+                self.running.remove(&other);
+            }
+            if !is_changing || task.is_active {
+                self.running.insert(task.clone());
+            }
+        }
         self.report();
     }
 
     fn report(&self) {
         let claim = Claim {
             process: self.process,
+            instance: self.instance.filter(|_| self.epoch > 0),
             tasks: self.running.clone(),
             until: self.lease_until.unwrap_or_default(),
         };
@@ -157,18 +189,28 @@ impl StreamsMember {
 
     /// Stops its tasks, and leaves. The next heartbeat joins with another id.
     pub(crate) async fn leave(&mut self, coordinator: u32) -> Outcome {
+        self.leave_with(coordinator, LEAVE).await
+    }
+
+    /// Like `leave`, but a static member's tasks are reserved for its instance id.
+    pub(crate) async fn restart(&mut self, coordinator: u32) -> Outcome {
+        self.leave_with(coordinator, self.instance.map_or(LEAVE, |_| STATIC_LEAVE)).await
+    }
+
+    async fn leave_with(&mut self, coordinator: u32, epoch: i32) -> Outcome {
         self.assigned = SortedSet::new();
         self.running = SortedSet::new();
-        self.epoch = -1;
+        self.epoch = epoch;
         self.lease_until = None;
-        let request = self.request();
-        self.incarnation += 1;
-        self.epoch = 0;
         self.report();
-        require_ok(
-            "StreamsGroupHeartbeat",
-            self.script.call(coordinator, request).await?.error_code,
-        )
+        let error = self.script.call(coordinator, self.request()).await.map(|it| it.error_code);
+        // A static member repeats a failed leave, or its instance id would be taken for a session.
+        let has_left = error.as_ref().is_ok_and(|it| it.is_none() || FENCED.contains(it));
+        if has_left || self.instance.is_none() {
+            self.incarnation += 1;
+            self.epoch = 0;
+        }
+        require_ok("StreamsGroupHeartbeat", error?)
     }
 
     /// Commits an offset of partition 0 with a member epoch.

@@ -19,24 +19,28 @@ use std::time::Duration;
 
 const GROUP: &str = "stream-processor";
 const FIRST_CLIENT: u32 = 695;
-/// The process of each member.
-const PROCESSES: [&str; 4] = ["a", "a", "b", "c"];
+/// A member's process, and its instance id if the plan has static members.
+type Thread = (&'static str, Option<&'static str>);
+/// The last one exists only in such a plan, and competes for an instance id.
+const THREADS: [Thread; 5] =
+    [("a", None), ("a", Some("a-2")), ("b", None), ("c", Some("c-1")), ("c", Some("c-1"))];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     if !plan.has_streams_group() {
         return Vec::new();
     }
-    let client = |(id, process): (u32, &'static str)| -> (ClientId, BoxedActor) {
+    let client = |(id, thread): (u32, Thread)| -> (ClientId, BoxedActor) {
         let plan = plan.clone();
         (
             ClientId(id),
             Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| {
-                run(script, plan, id, process)
+                run(script, plan, id, thread)
             })),
         )
     };
-    (FIRST_CLIENT..).zip(PROCESSES).map(client).collect()
+    let count = THREADS.len() - usize::from(!plan.has_static_streams_members);
+    (FIRST_CLIENT..).zip(THREADS).take(count).map(client).collect()
 }
 
 /// Each topic has a subtopology of its name. Two are stateful, with their source as changelog.
@@ -53,11 +57,12 @@ fn topology() -> Topology {
     Topology { epoch: 0, subtopologies: [INPUT, OUTPUT, KEYED].map(subtopology).into() }
 }
 
-async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
+async fn run(script: Script, plan: Plan, id: u32, (process, instance): Thread) {
     let brokers = plan.brokers().collect::<Vec<_>>();
     let rng = &mut rng::stream(plan.seed, &format!("streams member {id}"));
     let mut member =
-        StreamsMember::new(script.fork(), GROUP, (format!("thread-{id}"), process), topology());
+        StreamsMember::new(script.fork(), GROUP, (format!("thread-{id}"), process), topology())
+            .with_instance(instance.filter(|_| plan.has_static_streams_members));
     let mut coordinator = None;
     let mut has_reset = id != FIRST_CLIENT;
     // The others wait for the first member, which sets an offset as a tool would. That puts an
@@ -85,7 +90,8 @@ async fn run(script: Script, plan: Plan, id: u32, process: &'static str) {
 
 async fn step(member: &mut StreamsMember, coordinator: u32, rng: &mut Rng) -> Outcome {
     match rng.random_range(0..16) {
-        0 => member.leave(coordinator).await,
+        0 if member.epoch() % 4 == 0 => member.leave(coordinator).await,
+        0 => member.restart(coordinator).await,
         1..4 => member
             .commit(coordinator, INPUT, member.epoch() - rng.random_range(0..3))
             .await

@@ -56,12 +56,12 @@ pub(crate) struct HeartbeatResult {
 }
 
 /// The member that sent a heartbeat, in its state before the heartbeat.
-pub(super) struct ResolvedMember {
-    pub(super) member: Member,
+pub(in crate::groups) struct ResolvedMember {
+    pub(in crate::groups) member: Member,
     /// The previous id of the static member that it replaces.
-    pub(super) replaces: Option<MemberId>,
+    pub(in crate::groups) replaces: Option<MemberId>,
     /// The records of that replacement.
-    pub(super) changes: Vec<Change>,
+    pub(in crate::groups) changes: Vec<Change>,
 }
 
 impl Heartbeat {
@@ -154,8 +154,12 @@ impl Group {
             subscription: &subscription,
             replaces: replaces.as_ref(),
         };
+        let has_new_assignor = subscription.assignor != member.subscription.assignor && {
+            let updated = self.subscriptions(as_updated.own(), as_updated.without());
+            preferred(updated.map(|(_, it)| it), ctx.config) != self.assignor(ctx.config)
+        };
         let Epoch { epoch, metadata_hash } =
-            self.plan_epoch(has_changed, &as_updated, ctx, &mut changes);
+            self.plan_epoch(has_changed || has_new_assignor, &as_updated, ctx, &mut changes);
         // A member must not keep a topic that it has unsubscribed from, and a classic member would
         // rejoin until it has reached the group epoch.
         let may_wait = (is_new || !has_changed) && heartbeat.classic.is_none();
@@ -232,7 +236,10 @@ impl Group {
         }
     }
 
-    fn resolve_member(&self, heartbeat: &Heartbeat) -> Result<ResolvedMember, ApiError> {
+    pub(in crate::groups) fn resolve_member(
+        &self,
+        heartbeat: &Heartbeat,
+    ) -> Result<ResolvedMember, ApiError> {
         let Some(instance) = heartbeat.instance.as_deref() else {
             return Ok(ResolvedMember {
                 member: self.validate_dynamic_member(heartbeat)?,
@@ -281,10 +288,7 @@ impl Group {
     }
 
     /// The member without an instance id that sent a heartbeat, or a new one if it joins.
-    pub(in crate::groups) fn validate_dynamic_member(
-        &self,
-        heartbeat: &Heartbeat,
-    ) -> Result<Member, ApiError> {
+    fn validate_dynamic_member(&self, heartbeat: &Heartbeat) -> Result<Member, ApiError> {
         Ok(match self.members.get(&heartbeat.member) {
             // A known member rejoins if it was fenced or its join response was lost (KAFKA-19233).
             Some(known) if heartbeat.epoch == 0 => known.clone(),
@@ -326,7 +330,8 @@ impl Group {
         }
     }
 
-    /// The group epoch, incremented if members, subscriptions or subscribed topics have changed.
+    /// The group epoch, incremented if members, subscriptions, subscribed topics or the assignor
+    /// have changed.
     fn plan_epoch(
         &self,
         has_changed: bool,

@@ -2,7 +2,7 @@
 
 use super::assign::metadata_hash;
 use super::heartbeat::removal;
-use super::member::{Current, OwnedPartitions, STATIC_LEAVE_EPOCH};
+use super::member::{Current, Member, OwnedPartitions, STATIC_LEAVE_EPOCH};
 use super::subscriptions::subscribed_topics;
 use super::{ApiError, Change, Context, Epoch, Group};
 use crate::groups::group::MemberId;
@@ -31,6 +31,16 @@ impl Group {
         leave: &Leave,
         ctx: Context<'_>,
     ) -> Result<Vec<Change>, ApiError> {
+        let member = self.validate_leave(leave)?;
+        Ok(if leave.is_temporary {
+            vec![temporary_leave(&leave.member, member)]
+        } else {
+            self.plan_removal(std::slice::from_ref(&leave.member), ctx)
+        })
+    }
+
+    /// The member that leaves.
+    pub(in crate::groups) fn validate_leave(&self, leave: &Leave) -> Result<&Member, ApiError> {
         if let Some(instance) = leave.instance.as_deref() {
             let unknown = || {
                 ApiError::new(
@@ -47,17 +57,7 @@ impl Group {
                 format!("Member {} is not a member of the group.", leave.member),
             )
         };
-        let member = self.members.get(&leave.member).ok_or_else(unknown)?;
-        if !leave.is_temporary {
-            return Ok(self.plan_removal(std::slice::from_ref(&leave.member), ctx));
-        }
-        probe!("a static consumer left temporarily");
-        let current = Current {
-            epoch: STATIC_LEAVE_EPOCH,
-            revoking: OwnedPartitions::new(),
-            ..member.current.clone()
-        };
-        Ok(vec![Change::Current(leave.member.clone(), Some(current))])
+        self.members.get(&leave.member).ok_or_else(unknown)
     }
 
     /// Removes members. The next heartbeat recomputes the targets.
@@ -82,8 +82,32 @@ impl Group {
                 ctx.topics,
             )
         };
-        let epoch = self.epoch.epoch.saturating_add(1);
-        changes.push(Change::Epoch(Some(Epoch { epoch, metadata_hash })));
+        changes.extend(self.epochs_after_removal(removed, metadata_hash));
         changes
     }
+
+    /// The next group epoch. If no member is left, nothing needs to be assigned, so it is also the
+    /// assignment epoch.
+    pub(in crate::groups) fn epochs_after_removal(
+        &self,
+        removed: &[MemberId],
+        metadata_hash: i64,
+    ) -> impl Iterator<Item = Change> + use<> {
+        let epoch = self.epoch.epoch.saturating_add(1);
+        let removed: SortedSet<&MemberId> = removed.iter().collect();
+        let is_emptied = self.members.keys().all(|id| removed.contains(&id));
+        std::iter::once(Change::Epoch(Some(Epoch { epoch, metadata_hash })))
+            .chain(is_emptied.then_some(Change::AssignmentEpoch(Some(epoch))))
+    }
+}
+
+/// The member keeps what it was assigned, and releases what it was revoking.
+pub(in crate::groups) fn temporary_leave(id: &MemberId, member: &Member) -> Change {
+    probe!("a static consumer left temporarily");
+    let current = Current {
+        epoch: STATIC_LEAVE_EPOCH,
+        revoking: OwnedPartitions::new(),
+        ..member.current.clone()
+    };
+    Change::Current(id.clone(), Some(current))
 }

@@ -35,9 +35,10 @@ pub use assign::Assignor;
 pub(super) use assign::metadata_hash;
 pub use change::{Change, Epoch};
 pub(crate) use classic::MemberIdentity;
-pub(super) use heartbeat::removal;
 pub(crate) use heartbeat::{Heartbeat, HeartbeatResult};
+pub(super) use heartbeat::{ResolvedMember, removal};
 pub(crate) use leave::Leave;
+pub(super) use leave::temporary_leave;
 pub use member::{Classic, Current, MemberState, OwnedPartitions, PartitionSet, Subscription};
 pub(crate) use member::{Member, parts};
 

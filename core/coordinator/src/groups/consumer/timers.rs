@@ -1,5 +1,6 @@
 //! The session and revocation timeouts of a consumer group. The caller supplies the time.
 
+use super::member::STATIC_LEAVE_EPOCH;
 use super::{Context, Group, MemberState};
 use crate::groups::GroupConfig;
 use crate::groups::group::MemberId;
@@ -71,6 +72,10 @@ impl Group {
             expired.push(id);
         }
         while let Some(id) = self.revocations.pop(now) {
+            // A temporary leave has ended the revocation.
+            if self.members.get(&id).is_some_and(|it| it.current.epoch == STATIC_LEAVE_EPOCH) {
+                continue;
+            }
             probe!("a consumer did not revoke its partitions in time");
             expired.push(id);
         }

@@ -1,14 +1,18 @@
 //! The sticky task assignor.
 //!
 //! Members get the same number of active tasks, give or take one. Within that quota a task stays
-//! where it is, or else goes to a member that had its standby, because moving state is slow. No
-//! process gets two copies of a task.
+//! where it is, or else goes to a member that has its standby or reports local state for it,
+//! because moving state is slow. No process gets two copies of a task.
 
 use super::tasks::Role;
 use crate::groups::consumer::PartitionSet;
 use klamm_protocol::collections::{SharedSort as _, SortedMap, SortedSet};
-use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
 use klamm_protocol::required;
+use klamm_protocol::wire::api::streams_group_heartbeat::TaskOffset;
+use std::cmp::Reverse;
+
+pub(super) const NAME: &str = "sticky";
 
 /// The tasks of one subtopology.
 #[derive(Clone, Copy, Debug)]
@@ -19,8 +23,13 @@ pub(super) struct TaskGroup {
     pub(super) is_stateful: bool,
 }
 
-/// A member's process and its previous target.
-pub(super) type Candidate<'a> = (&'a str, Option<&'a PartitionSet>);
+/// A member before the assignment.
+pub(super) struct Candidate<'a> {
+    pub(super) process: &'a str,
+    pub(super) tasks: PartitionSet,
+    /// How far its local state of each task has got.
+    pub(super) offsets: &'a [TaskOffset],
+}
 
 /// Returns the target of each member, in their order.
 pub(super) fn assign(
@@ -46,8 +55,24 @@ struct Task {
     is_stateful: bool,
     /// The members that had it, by role.
     previous: [Vec<usize>; 2],
+    /// The members that report local state for it.
+    reports: Vec<(Offset, usize)>,
     /// The processes that have it now. The first has the active task.
     processes: Vec<usize>,
+}
+
+impl Task {
+    /// Members with local state count as standbys, after the real ones. Among either kind, the one
+    /// that has got furthest comes first.
+    fn rank_standbys(&mut self) {
+        self.reports.shared_sort_by_key(|(offset, member)| (Reverse(*offset), *member));
+        let standbys = &mut self.previous[Role::Standby as usize];
+        let (reporting, others): (Vec<_>, Vec<_>) =
+            self.reports.iter().map(|(_, member)| *member).partition(|it| standbys.contains(it));
+        standbys.retain(|member| !reporting.contains(member));
+        standbys.splice(0..0, reporting);
+        standbys.extend(others);
+    }
 }
 
 /// In the order of their partitions, so that a member above its quota keeps some tasks of each
@@ -61,22 +86,29 @@ fn tasks_of(groups: &[TaskGroup], members: &[Candidate<'_>]) -> Vec<Task> {
             index: PartitionIndex(index),
             is_stateful,
             previous: Default::default(),
+            reports: Vec::new(),
             processes: Vec::new(),
         };
         let first = tasks.len();
         tasks.extend((0..count).map(new));
         ranges.insert(key, first..tasks.len());
     }
-    for (member, (_, previous)) in members.iter().enumerate() {
-        for (key, indexes) in previous.iter().copied().flatten() {
-            let Some(range) = ranges.get(&Role::Active.convert_key(*key)) else { continue };
-            for at in
-                indexes.iter().filter_map(|index| range.clone().nth(usize::try_from(index.0).ok()?))
-            {
+    let position = |key: Uuid, index: PartitionIndex| {
+        ranges.get(&Role::Active.convert_key(key))?.clone().nth(usize::try_from(index.0).ok()?)
+    };
+    for (member, candidate) in members.iter().enumerate() {
+        for (key, indexes) in &candidate.tasks {
+            for at in indexes.iter().filter_map(|index| position(*key, *index)) {
                 tasks[at].previous[Role::of(*key) as usize].push(member);
             }
         }
+        for report in candidate.offsets {
+            if let Some(at) = position(Role::Active.key(&report.subtopology_id), report.partition) {
+                tasks[at].reports.push((report.offset, member));
+            }
+        }
     }
+    tasks.iter_mut().for_each(Task::rank_standbys);
     tasks.shared_sort_by_key(|task| task.index);
     tasks
 }
@@ -160,8 +192,8 @@ impl Loads {
         let mut numbers = SortedMap::new();
         let mut processes = Vec::<Process>::new();
         let mut process_of = Vec::new();
-        for (member, (id, _)) in members.iter().enumerate() {
-            let number = *numbers.entry(*id).or_insert(processes.len());
+        for (member, candidate) in members.iter().enumerate() {
+            let number = *numbers.entry(candidate.process).or_insert(processes.len());
             processes.resize_with(numbers.len(), Process::default);
             processes[number].members.insert((0, member));
             process_of.push(number);
@@ -232,7 +264,11 @@ mod tests {
         let members: Vec<_> = processes
             .iter()
             .enumerate()
-            .map(|(at, process)| (process.as_str(), previous.get(at)))
+            .map(|(at, process)| Candidate {
+                process,
+                tasks: previous.get(at).cloned().unwrap_or_default(),
+                offsets: &[],
+            })
             .collect();
         assign(groups, &members, replicas)
     }

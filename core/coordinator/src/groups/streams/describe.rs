@@ -1,9 +1,9 @@
 //! `StreamsGroupDescribe`.
 
-use super::StreamsGroup;
 use super::layout::Layout;
 use super::tasks::to_assignment;
 use super::topology::Topology;
+use super::{StreamsGroup, assignor};
 use crate::groups::admin::{ALL_OPERATIONS, limit_repeats};
 use crate::groups::consumer::{ApiError, Member, parts};
 use crate::groups::group::MemberId;
@@ -16,6 +16,9 @@ use klamm_protocol::wire::api::streams_group_describe::{
     self as wire, DescribedGroup, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse,
 };
 use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo};
+
+/// The status of a topology description that was asked for. None is ever stored.
+const NOT_STORED: i8 = 1;
 
 impl Coordinator {
     /// `StreamsGroupDescribe`
@@ -30,6 +33,8 @@ impl Coordinator {
         let mut budget = self.budget(body.group_ids.iter());
         let authorized_operations =
             if body.include_authorized_operations { ALL_OPERATIONS } else { i32::MIN };
+        let topology_description_status =
+            if body.include_topology_description { NOT_STORED } else { 0 };
         for group_id in limit_repeats(body.group_ids) {
             let found = if group_id.is_empty() {
                 Err(ErrorCode::INVALID_GROUP_ID)
@@ -40,9 +45,12 @@ impl Coordinator {
             groups.push(
                 match found.and_then(|at| self.charge_description(at, &group_id, &mut budget)) {
                     Ok(at) => match self.streams_group(at, &group_id) {
-                        Ok(group) => {
-                            DescribedGroup { group_id, authorized_operations, ..group.describe() }
-                        }
+                        Ok(group) => DescribedGroup {
+                            group_id,
+                            authorized_operations,
+                            topology_description_status,
+                            ..group.describe()
+                        },
                         Err(ApiError { error, message }) => DescribedGroup {
                             group_id,
                             error_code: error,
@@ -85,6 +93,7 @@ impl StreamsGroup {
             group_state: self.state_name().to_owned(),
             group_epoch: self.members.epoch(),
             assignment_epoch: self.members.assignment_epoch(),
+            assignor_name: Some(assignor::NAME.to_owned()),
             topology: Some(wire::Topology { epoch: topology.epoch(), subtopologies }),
             members: self
                 .members
@@ -103,9 +112,11 @@ impl StreamsGroup {
         topology: &Topology,
     ) -> wire::Member {
         let details = self.details.get(id).cloned().unwrap_or_default();
+        let offsets = self.offsets.get(id).cloned().unwrap_or_default();
         wire::Member {
             member_id: id.to_string(),
             member_epoch: current.epoch,
+            instance_id: subscription.instance.clone(),
             rack_id: subscription.rack.clone(),
             client_id: subscription.client.id.clone(),
             client_host: subscription.client.host.clone(),
@@ -113,6 +124,8 @@ impl StreamsGroup {
             process_id: details.process,
             user_endpoint: details.endpoint,
             client_tags: details.tags,
+            task_offsets: offsets.current,
+            task_end_offsets: offsets.end,
             assignment: to_assignment(&parts(&current.assigned), topology),
             target_assignment: self
                 .members

@@ -1,31 +1,32 @@
 //! Plans what a heartbeat, a leave or a timeout changes in a streams group.
 
-use super::assignor::{self, TaskGroup};
+use super::assignor::{self, Candidate, TaskGroup};
 use super::layout::Layout;
+use super::offsets::TaskOffsets;
 use super::tasks::{self, Role};
 use super::topology::Topology;
 use super::{AssignmentInputs, MemberDetails, StreamsChange, StreamsGroup, complete};
-use crate::groups::Client;
 use crate::groups::capacity::Growth;
 use crate::groups::consumer::{
-    ApiError, Change, Context, Current, Epoch, Heartbeat, HeartbeatResult, PartitionSet,
-    Subscription, removal,
+    ApiError, Change, Context, Current, Epoch, Heartbeat, HeartbeatResult, Leave, PartitionSet,
+    ResolvedMember, Subscription, parts, removal, temporary_leave,
 };
 use crate::groups::group::MemberId;
+use crate::groups::{Caller, Client};
 use klamm_config::streams::StreamsSettings;
 use klamm_protocol::collections::{SharedSort as _, SortedSet};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::streams_group_heartbeat::{
     Status, StreamsGroupHeartbeatRequest, Subtopology,
 };
-use klamm_protocol::{mutant, probe, required};
+use klamm_protocol::{guard, mutant};
 use std::sync::Arc;
 
 /// Kafka's status codes.
 const STALE_TOPOLOGY: i8 = 0;
 const ASSIGNMENT_DELAYED: i8 = 5;
+const MISSING_CLIENT_TAGS: i8 = 6;
 
 /// A heartbeat that has been accepted.
 pub(super) struct Plan {
@@ -33,44 +34,83 @@ pub(super) struct Plan {
     pub(super) growth: Growth,
     pub(super) outcome: HeartbeatResult,
     pub(super) statuses: Vec<Status>,
+    /// The last of the response's statuses.
+    pub(super) missing_tags: Option<Status>,
+    /// The member's task offsets, if it has reported any.
+    pub(super) offsets: Option<TaskOffsets>,
     pub(super) topology: Arc<Topology>,
     pub(super) layout: Arc<Layout>,
     pub(super) delayed_until: Option<Instant>,
+}
+
+/// The sender of a heartbeat.
+pub(super) struct UpdatedMember<'a> {
+    id: &'a MemberId,
+    /// Its id before the heartbeat. That of a static member changes when it returns.
+    former: &'a MemberId,
+    pub(super) details: &'a MemberDetails,
+    /// Its tasks before the heartbeat.
+    pub(super) current: &'a Current,
+    offsets: Option<&'a TaskOffsets>,
+}
+
+impl UpdatedMember<'_> {
+    pub(super) fn is(&self, id: &MemberId) -> bool {
+        id == self.id || id == self.former
+    }
 }
 
 impl StreamsGroup {
     pub(super) fn plan_heartbeat(
         &self,
         mut body: StreamsGroupHeartbeatRequest,
-        client: Client,
+        caller: Caller,
         settings: &StreamsSettings,
         ctx: Context<'_>,
     ) -> Result<Plan, ApiError> {
-        let heartbeat = membership_part(&mut body, client);
+        let heartbeat = membership_part(&mut body, caller.client);
         let now = ctx.now.at;
         let id = &heartbeat.member;
-        let member = self.members.validate_dynamic_member(&heartbeat)?;
-        let is_new = !self.members.members().contains_key(id);
-        self.check_group_size(is_new, settings)?;
+        let ResolvedMember { member, replaces, mut changes } =
+            self.members.resolve_member(&heartbeat)?;
+        let former = replaces.as_ref().unwrap_or(id);
+        self.check_group_size(!self.members.members().contains_key(former), settings)?;
         let subscription = heartbeat.update(&member.subscription);
-        let details = self.updated_details(id, &mut body);
+        let details = self.updated_details(former, &mut body);
         let topology = self.resolve_topology(body.topology.take().map(Topology::new))?;
         let layout = self.layout(&topology, ctx)?;
-        validate_owned(heartbeat.owned.as_ref(), &member.current, &topology, &layout)?;
+        let warmup = body.warmup_tasks.as_ref().map(|it| tasks::to_partition_set(&[], it));
+        for owned in [&heartbeat.owned, &warmup] {
+            validate_owned(owned.as_ref(), &member.current, &topology, &layout)?;
+        }
+        let offsets = self.updated_offsets(id, &mut body)?;
+        let updated = UpdatedMember {
+            id,
+            former,
+            details: &details,
+            current: &member.current,
+            offsets: offsets.as_ref().or(self.offsets.get(id)),
+        };
 
         let has_changed =
-            is_new || subscription != member.subscription || self.details.get(id) != Some(&details);
-        let mut changes = Vec::new();
+            subscription != member.subscription || self.details.get(former) != Some(&details);
+        let needs_assignment = if heartbeat.instance.is_some() {
+            subscription.rack != member.subscription.rack || self.is_reassigned(&updated)
+        } else {
+            has_changed
+        };
         if has_changed {
             changes.push(Change::Member(id.clone(), Some(subscription)));
         }
-        let validated_topology = layout.is_ready().then_some(topology.epoch());
         let inputs = AssignmentInputs {
-            validated_topology,
+            validated_topology: layout.is_ready().then_some(topology.epoch()),
             standby_replicas: Some(settings.standby_replicas),
+            rack_aware_tags: settings.rack_aware_tags.join(","),
+            description_epochs: self.inputs.description_epochs,
         };
         let mut epoch = self.members.group_epoch();
-        if has_changed || inputs != self.inputs || layout.metadata_hash != epoch.metadata_hash {
+        if needs_assignment || inputs != self.inputs || layout.metadata_hash != epoch.metadata_hash
+        {
             epoch =
                 Epoch { epoch: epoch.epoch.saturating_add(1), metadata_hash: layout.metadata_hash };
             changes.push(Change::Epoch(Some(epoch)));
@@ -82,30 +122,52 @@ impl StreamsGroup {
             self.transient.delayed_until
         };
         let mut assignment_epoch = self.members.assignment_epoch();
-        let mut target = self.members.target(&id.0).cloned().unwrap_or_default();
+        let mut target = self.members.target(&former.0).cloned().unwrap_or_default();
         let is_delayed = self.delays_assignment(epoch, delayed_until, settings, now);
         if epoch.epoch > assignment_epoch && !is_delayed {
             let groups = task_groups(&topology, &layout);
             assignment_epoch = epoch.epoch;
-            target = self.plan_targets((id, &details), &groups, settings, &mut changes);
+            target = self.plan_targets(&updated, &groups, settings, &mut changes);
             changes.push(Change::AssignmentEpoch(Some(epoch.epoch)));
         }
-        let is_free = |key, index| self.is_free((id, &details.process), key, index);
-        let before = &member.current;
-        let current =
-            self.members.plan_step(&heartbeat, before, assignment_epoch, &target, &is_free)?;
-        let outcome = self.members.finish_plan(&heartbeat, before, current, &mut changes);
+        let current = self.plan_step(&heartbeat, &updated, (assignment_epoch, &target))?;
+        let outcome = self.members.finish_plan(&heartbeat, &member.current, current, &mut changes);
 
-        let more = self.metadata_growth(id, &details, &topology);
+        let more = self.metadata_growth(former, &details, &topology);
         let growth = self.members.growth(&body.group_id, &changes).with_members(more);
         let first =
             self.topology.is_none().then(|| StreamsChange::Topology(Some(topology.clone())));
         let changes = first
             .into_iter()
-            .chain(changes.into_iter().map(|change| complete(change, &|_| details.clone(), inputs)))
+            .chain(
+                changes.into_iter().map(|change| complete(change, &|_| details.clone(), &inputs)),
+            )
             .collect();
         let statuses = statuses(&details, &topology, is_delayed);
-        Ok(Plan { changes, growth, outcome, statuses, topology, layout, delayed_until })
+        // Clients of version 0 fail on this status.
+        let missing_tags = missing_tags(&details, settings).filter(|_| caller.version >= 1);
+        Ok(Plan {
+            changes,
+            growth,
+            outcome,
+            statuses,
+            missing_tags,
+            offsets,
+            topology,
+            layout,
+            delayed_until,
+        })
+    }
+
+    /// Whether a static member's heartbeat needs a new assignment. A restart with another member id,
+    /// host or endpoint does not, unless that id displaces another member.
+    fn is_reassigned(&self, UpdatedMember { id, former, details, .. }: &UpdatedMember<'_>) -> bool {
+        let is_same = |old: &MemberDetails| {
+            (old.topology_epoch, &old.process, &old.tags)
+                == (details.topology_epoch, &details.process, &details.tags)
+        };
+        !self.details.get(*former).is_some_and(is_same)
+            || (id != former && self.details.contains_key(*id))
     }
 
     fn check_group_size(&self, is_new: bool, settings: &StreamsSettings) -> Result<(), ApiError> {
@@ -165,7 +227,8 @@ impl StreamsGroup {
                 .as_ref()
                 .map_or(old.topology_epoch, |topology| topology.epoch),
             process: body.process_id.take().unwrap_or(old.process),
-            endpoint: body.user_endpoint.take().or(old.endpoint),
+            // A member that restarts without `application.server` joins without an endpoint.
+            endpoint: body.user_endpoint.take().or(old.endpoint.filter(|_| body.member_epoch != 0)),
             tags,
         }
     }
@@ -208,78 +271,75 @@ impl StreamsGroup {
     }
 
     /// Adds the targets that change. Returns that of the member, which may be joining.
+    ///
+    /// Tasks stick to the members that have them, which may not have reached their last targets.
     fn plan_targets(
         &self,
-        own: (&MemberId, &MemberDetails),
+        own: &UpdatedMember<'_>,
         groups: &[TaskGroup],
         settings: &StreamsSettings,
         changes: &mut Vec<Change>,
     ) -> PartitionSet {
-        let mut members: Vec<_> = self.details.iter().filter(|(id, _)| *id != own.0).collect();
-        members.insert(members.partition_point(|(id, _)| *id < own.0), own);
-        let candidates: Vec<_> = members
-            .iter()
-            .map(|(id, details)| (details.process.as_str(), self.members.target(&id.0)))
-            .collect();
-        let mut own_target = PartitionSet::new();
-        for ((id, _), target) in members.into_iter().zip(assignor::assign(
-            groups,
-            &candidates,
-            settings.standby_replicas,
-        )) {
-            if id == own.0 {
-                own_target.clone_from(&target);
-            }
-            if self.members.target(&id.0) != Some(&target) {
+        let others = self.details.iter().filter(|(id, _)| !own.is(id)).map(|(id, details)| {
+            let current = &self.members.members()[id].current;
+            (id, candidate(details, current, self.offsets.get(id)))
+        });
+        let (mut ids, mut candidates): (Vec<_>, Vec<_>) = others.unzip();
+        let at = ids.partition_point(|id| *id < own.id);
+        ids.insert(at, own.id);
+        candidates.insert(at, candidate(own.details, own.current, own.offsets));
+        let targets = assignor::assign(groups, &candidates, settings.standby_replicas);
+        let own_target = targets[at].clone();
+        for (id, target) in ids.into_iter().zip(targets) {
+            let former = if id == own.id { own.former } else { id };
+            if self.members.target(&former.0) != Some(&target) {
                 changes.push(Change::Target(id.clone(), Some(target)));
             }
         }
         own_target
     }
 
-    /// Whether a member may get a task: no other member has it as active task, and none in the same
-    /// process has it in any role.
-    fn is_free(&self, (id, process): (&MemberId, &str), key: Uuid, index: PartitionIndex) -> bool {
-        if Role::of(key) == Role::Active && !self.members.is_free(key, index) {
-            return false;
-        }
-        let holds = |current: &Current| {
-            [Role::Active, Role::Standby]
-                .iter()
-                .any(|role| current.assigned_epoch(role.convert_key(key), index).is_some())
-        };
-        let from = (process.to_owned(), MemberId::new(""));
-        let mut others = self
-            .processes
-            .range(from..)
-            .take_while(|(other, _)| other == process)
-            .filter(|(_, other)| other != id);
-        let is_in_process = others.any(|(_, other)| {
-            self.members.members().get(other).is_some_and(|member| holds(&member.current))
-        });
-        if is_in_process {
-            probe!("a streams member waits for a task that another member of its process has");
-        }
-        required!(StreamsProcessIgnored, !is_in_process)
+    pub(super) fn plan_leave(&self, leave: &Leave) -> Result<Vec<StreamsChange>, ApiError> {
+        let member = self.members.validate_leave(leave)?;
+        Ok(if guard!(StreamsStaticMemberRemoved, leave.is_temporary) {
+            vec![StreamsChange::Membership(temporary_leave(&leave.member, member))]
+        } else {
+            self.plan_removal(std::slice::from_ref(&leave.member))
+        })
     }
 
     /// Removes members. The next heartbeat computes the targets.
     pub(super) fn plan_removal(&self, removed: &[MemberId]) -> Vec<StreamsChange> {
-        let removed: SortedSet<&MemberId> = removed.iter().collect();
-        let epoch = (!removed.is_empty()).then(|| self.members.next_epoch());
-        removed
+        if removed.is_empty() {
+            return Vec::new();
+        }
+        let metadata_hash = self.members.group_epoch().metadata_hash;
+        let unique: SortedSet<&MemberId> = removed.iter().collect();
+        unique
             .into_iter()
             .flat_map(removal)
-            .chain(epoch)
-            .map(|change| complete(change, &|_| MemberDetails::default(), self.inputs))
+            .chain(self.members.epochs_after_removal(removed, metadata_hash))
+            .map(|change| complete(change, &|_| MemberDetails::default(), &self.inputs))
             .collect()
+    }
+}
+
+fn candidate<'a>(
+    details: &'a MemberDetails,
+    current: &Current,
+    offsets: Option<&'a TaskOffsets>,
+) -> Candidate<'a> {
+    Candidate {
+        process: &details.process,
+        tasks: parts(&current.assigned),
+        offsets: offsets.map_or(&[], |it| &it.current),
     }
 }
 
 /// Extracts the fields that the request shares with a consumer group heartbeat.
 fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> Heartbeat {
     let owned = body.active_tasks.as_ref().zip(body.standby_tasks.as_ref());
-    let Subscription { instance, regex, assignor, classic, .. } = Subscription::default();
+    let Subscription { regex, assignor, classic, .. } = Subscription::default();
     Heartbeat {
         member: MemberId::new(&body.member_id),
         epoch: body.member_epoch,
@@ -288,7 +348,7 @@ fn membership_part(body: &mut StreamsGroupHeartbeatRequest, client: Client) -> H
         rebalance_ms: Some(body.rebalance_timeout_ms).filter(|ms| *ms != -1),
         topics: None,
         client,
-        instance,
+        instance: body.instance_id.take(),
         regex,
         assignor,
         classic,
@@ -345,4 +405,19 @@ fn statuses(details: &MemberDetails, topology: &Topology, is_delayed: bool) -> V
         statuses.push(Status { status_code: ASSIGNMENT_DELAYED, status_detail: detail.to_owned() });
     }
     statuses
+}
+
+fn missing_tags(details: &MemberDetails, settings: &StreamsSettings) -> Option<Status> {
+    let is_missing =
+        |key: &&str| details.tags.binary_search_by(|it| it.key.as_str().cmp(key)).is_err();
+    let missing: Vec<_> =
+        settings.rack_aware_tags.iter().map(String::as_str).filter(is_missing).collect();
+    (!missing.is_empty()).then(|| Status {
+        status_code: MISSING_CLIENT_TAGS,
+        status_detail: format!(
+            "The member lacks the client tags [{}] of streams.rack.aware.assignment.tags. Set \
+             client.tag.<key> in the application.",
+            missing.join(", ")
+        ),
+    })
 }

@@ -9,6 +9,8 @@ mod describe;
 mod endpoints;
 mod heartbeat;
 mod layout;
+mod offsets;
+mod reconcile;
 pub(super) mod records;
 mod requests;
 mod tasks;
@@ -22,6 +24,7 @@ use klamm_protocol::id::Uuid;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::streams_group_heartbeat::{Endpoint, KeyValue};
 use layout::Layout;
+use offsets::TaskOffsets;
 use std::sync::Arc;
 use tasks::Role;
 use topology::Topology;
@@ -51,11 +54,16 @@ impl MemberDetails {
 }
 
 /// What the assignment of a group epoch depends on, apart from the members and the topics.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct AssignmentInputs {
     /// The topology's epoch, if the topics meet its requirements.
     validated_topology: Option<i32>,
     standby_replicas: Option<usize>,
+    /// Separated by commas.
+    rack_aware_tags: String,
+    /// The topology epochs whose description Kafka's plugin has stored and has rejected (KIP-1331).
+    /// They share the record, and are only kept for a return to Kafka.
+    description_epochs: [Option<i32>; 2],
 }
 
 /// One record of a streams group.
@@ -82,6 +90,8 @@ pub(super) struct StreamsGroup {
     details: SortedMap<MemberId, MemberDetails>,
     /// The members by process.
     processes: SortedSet<(String, MemberId)>,
+    offsets: SortedMap<MemberId, TaskOffsets>,
+    /// Estimated memory of `details` and `offsets`.
     details_bytes: usize,
     inputs: AssignmentInputs,
     topology: Option<Arc<Topology>>,
@@ -104,8 +114,17 @@ impl Default for StreamsGroup {
     fn default() -> Self {
         let mut members = consumer::Group::after(FIRST_EPOCH);
         members.replay(&Change::AssignmentEpoch(Some(FIRST_EPOCH)));
-        let (details, processes, inputs, transient) = Default::default();
-        Self { members, details, processes, details_bytes: 0, inputs, topology: None, transient }
+        let (details, processes, offsets, inputs, transient) = Default::default();
+        Self {
+            members,
+            details,
+            processes,
+            offsets,
+            details_bytes: 0,
+            inputs,
+            topology: None,
+            transient,
+        }
     }
 }
 
@@ -147,7 +166,7 @@ impl StreamsGroup {
             }
             StreamsChange::Epoch(epoch, inputs) => {
                 self.members.replay(&Change::Epoch(Some(*epoch)));
-                self.inputs = *inputs;
+                self.inputs.clone_from(inputs);
             }
             StreamsChange::Topology(topology) => {
                 self.topology.clone_from(topology);
@@ -157,6 +176,7 @@ impl StreamsGroup {
                 self.members.replay(change);
                 if let Change::Member(id, None) = change {
                     self.set_details(id, None);
+                    self.set_offsets(id, None);
                 }
             }
         }
@@ -187,7 +207,7 @@ impl StreamsGroup {
         let details = |id: &MemberId| self.details.get(id).cloned().unwrap_or_default();
         let topology =
             self.topology.clone().map(|topology| StreamsChange::Topology(Some(topology)));
-        membership.map(move |change| complete(change, &details, self.inputs)).chain(topology)
+        membership.map(move |change| complete(change, &details, &self.inputs)).chain(topology)
     }
 
     /// The records that delete a group without members.
@@ -202,13 +222,13 @@ impl StreamsGroup {
 fn complete(
     change: Change,
     details: &dyn Fn(&MemberId) -> MemberDetails,
-    inputs: AssignmentInputs,
+    inputs: &AssignmentInputs,
 ) -> StreamsChange {
     if let Change::Member(id, Some(subscription)) = change {
         return StreamsChange::Member(id.clone(), subscription, details(&id));
     }
     if let Change::Epoch(Some(epoch)) = change {
-        StreamsChange::Epoch(epoch, inputs)
+        StreamsChange::Epoch(epoch, inputs.clone())
     } else {
         StreamsChange::Membership(change)
     }

@@ -1,5 +1,5 @@
 //! Converts between the records of streams groups and their changes. Warm-up tasks are never
-//! assigned, as in Kafka 4.3.
+//! assigned, as in Kafka 4.4.
 
 use super::tasks::{self, Role};
 use super::topology::Topology;
@@ -22,6 +22,7 @@ use klamm_protocol::wire::records::streams::{
 use std::sync::Arc;
 
 const STANDBY_REPLICAS: &str = "num.standby.replicas";
+const RACK_AWARE_TAGS: &str = "rack.aware.assignment.tags";
 /// Kafka's `MemberState` of streams groups, whose numbers differ from those of consumer groups.
 const STATES: [(MemberState, i8); 4] = [
     (MemberState::Stable, 1),
@@ -112,33 +113,43 @@ fn metadata_value(
     Epoch { epoch, metadata_hash }: Epoch,
     inputs: AssignmentInputs,
 ) -> MetadataValue {
-    let configs = inputs
-        .standby_replicas
-        .map(|count| vec![KeyValue { key: STANDBY_REPLICAS.to_owned(), value: count.to_string() }]);
+    let configs = inputs.standby_replicas.map(|count| {
+        [(STANDBY_REPLICAS, count.to_string()), (RACK_AWARE_TAGS, inputs.rack_aware_tags)]
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(key, value)| KeyValue { key: key.to_owned(), value })
+            .collect()
+    });
+    let [stored, failed] = inputs.description_epochs.map(|epoch| epoch.unwrap_or(-1));
     MetadataValue {
         epoch,
         metadata_hash,
         validated_topology_epoch: inputs.validated_topology.unwrap_or(-1),
         last_assignment_configs: configs,
+        stored_description_topology_epoch: stored,
+        failed_description_topology_epoch: failed,
     }
 }
 
 fn read_metadata(value: MetadataValue) -> StreamsChange {
-    let standby_replicas = value
-        .last_assignment_configs
-        .iter()
-        .flatten()
-        .find(|config| config.key == STANDBY_REPLICAS);
+    let config = |key| {
+        let mut configs = value.last_assignment_configs.iter().flatten();
+        configs.find(|config| config.key == key).map(|config| config.value.as_str())
+    };
+    let description_epochs =
+        [value.stored_description_topology_epoch, value.failed_description_topology_epoch];
     let inputs = AssignmentInputs {
         validated_topology: Some(value.validated_topology_epoch).filter(|epoch| *epoch >= 0),
-        standby_replicas: standby_replicas.and_then(|config| config.value.parse().ok()),
+        standby_replicas: config(STANDBY_REPLICAS).and_then(|count| count.parse().ok()),
+        rack_aware_tags: config(RACK_AWARE_TAGS).unwrap_or_default().to_owned(),
+        description_epochs: description_epochs.map(|epoch| (epoch != -1).then_some(epoch)),
     };
     StreamsChange::Epoch(Epoch { epoch: value.epoch, metadata_hash: value.metadata_hash }, inputs)
 }
 
 fn member_value(subscription: Subscription, details: MemberDetails) -> MemberValue {
     MemberValue {
-        instance_id: None,
+        instance_id: subscription.instance,
         rack_id: subscription.rack,
         client_id: subscription.client.id,
         client_host: subscription.client.host,
@@ -152,6 +163,7 @@ fn member_value(subscription: Subscription, details: MemberDetails) -> MemberVal
 
 fn read_member(id: MemberId, value: MemberValue) -> StreamsChange {
     let MemberValue {
+        instance_id: instance,
         rack_id: rack,
         rebalance_timeout_ms: rebalance_ms,
         topology_epoch,
@@ -167,7 +179,7 @@ fn read_member(id: MemberId, value: MemberValue) -> StreamsChange {
     };
     StreamsChange::Member(
         id,
-        Subscription { rack, client, rebalance_ms, ..Subscription::default() },
+        Subscription { instance, rack, client, rebalance_ms, ..Subscription::default() },
         details,
     )
 }
@@ -231,5 +243,31 @@ fn read_current(value: CurrentValue) -> Current {
             &value.active_tasks_pending_revocation,
             &value.standby_tasks_pending_revocation,
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_description_epochs_and_tags_that_kafka_wrote_survive_a_new_epoch() {
+        let value = |epoch: u8| {
+            let fields: [&[u8]; 6] = [
+                &[0, 0, 0, 0, 0, epoch, 0, 0, 0, 0, 0, 0, 0, 9, 4],
+                &[0, 4, 0, 0, 0, 0],
+                b"\x01\x39\x03\x15num.standby.replicas\x021\0",
+                b"\x1brack.aware.assignment.tags\x04a,b\0",
+                &[2, 4, 0xff, 0xff, 0xff, 0xfe],
+                &[3, 4, 0, 0, 0, 0],
+            ];
+            Some(fields.concat().into())
+        };
+        let key = Some(b"\0\x11\0\x01g".to_vec().into());
+        let payload = Payload { key, value: value(5), headers: Vec::new() };
+        let mut group = StreamsGroup::default();
+        group.replay(&decode(&payload).unwrap().unwrap().1);
+        let written = group.plan_removal(&[MemberId::new("a")]).remove(3);
+        assert_eq!(encode("g", written, &Topology::default()).value, value(6));
     }
 }

@@ -5,7 +5,8 @@ use super::heartbeat::Plan;
 use super::layout::Layout;
 use super::{StreamsChange, StreamsGroup, records, tasks};
 use crate::Topics;
-use crate::groups::consumer::{ApiError, Change, Context};
+use crate::groups::capacity::Growth;
+use crate::groups::consumer::{ApiError, Change, Context, Leave};
 use crate::groups::entry::{AnyGroup, GroupEntry};
 use crate::groups::group::MemberId;
 use crate::groups::held::Body;
@@ -22,6 +23,7 @@ use klamm_protocol::wire::api::streams_group_heartbeat::{
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
+const STATIC_LEAVE: i32 = -2;
 /// Kafka's status code.
 const SHUTDOWN_APPLICATION: i8 = 4;
 
@@ -44,7 +46,9 @@ impl Coordinator {
             self.active_partition(&group).map_err(|error| ApiError::new(error, error.message()))
         });
         let outcome = located.and_then(|at| match body.member_epoch {
-            LEAVE => Ok((at, (self.leave_streams_group(now, at, body, topics)?, Vec::new()))),
+            LEAVE | STATIC_LEAVE => {
+                Ok((at, (self.leave_streams_group(now, at, body, topics)?, Vec::new())))
+            }
             _ => Ok((
                 at,
                 self.on_streams_heartbeat(now, at, (caller, body), check_creation, topics)?,
@@ -94,13 +98,19 @@ impl Coordinator {
             self.streams_group(at, &id)?
         };
         let settings = self.streams.of(topics.group_config(&id));
-        let plan = group.plan_heartbeat(
-            body,
-            caller.client,
-            &settings,
-            self.context_for(now, &id, topics),
-        )?;
-        let Plan { changes, growth, outcome, mut statuses, topology, layout, delayed_until } = plan;
+        let plan =
+            group.plan_heartbeat(body, caller, &settings, self.context_for(now, &id, topics))?;
+        let Plan {
+            changes,
+            growth,
+            outcome,
+            mut statuses,
+            missing_tags,
+            offsets,
+            topology,
+            layout,
+            delayed_until,
+        } = plan;
         self.admit(now, at, &id, growth)?;
         if replaces_classic {
             probe!("a classic group without members becomes a streams group");
@@ -112,22 +122,32 @@ impl Coordinator {
                 .any(|change| matches!(change, StreamsChange::Membership(Change::Current(..))));
         self.write_streams(now, at, &id, changes);
 
+        // Task offsets only improve assignments, so a member is not rejected for lack of space.
+        let offsets = offsets.map(|it| {
+            self.check_capacity(at, &id, Growth::Members(it.bytes())).is_ok().then_some(it)
+        });
         let missing = layout.topics_to_create(&topology, topics);
         statuses.extend(layout_status(&layout, &missing, check_creation));
         let (endpoint_information_epoch, partitions_by_user_endpoint) =
             self.on_streams_group((now, topics), at, &id, |group, ctx| {
                 group.members.on_heartbeat(&outcome, has_new_assignment, ctx);
+                if let Some(offsets) = offsets {
+                    group.set_offsets(&outcome.member, offsets);
+                }
                 group.transient.layout = Some((ctx.topics_version, layout));
                 group.transient.delayed_until = delayed_until;
                 group.request_shutdown(requests_shutdown, &outcome.member);
                 statuses.extend(group.transient.shutdown_requester.as_ref().map(shutdown_status));
                 group.endpoints(known_endpoints, &topology, topics)
             });
+        statuses.extend(missing_tags);
         let tasks = outcome.assignment.map(|parts| tasks::to_assignment(&parts, &topology));
         let response = Response {
             member_id: outcome.member.to_string(),
             member_epoch: outcome.epoch,
             heartbeat_interval_ms: settings.heartbeat_ms,
+            task_offset_interval_ms: settings.task_offset_interval_ms,
+            acceptable_recovery_lag: settings.acceptable_recovery_lag,
             status: Some(statuses),
             warmup_tasks: tasks.as_ref().map(|_| Vec::new()),
             standby_tasks: tasks.as_ref().map(|tasks| tasks.standby_tasks.clone()),
@@ -147,21 +167,23 @@ impl Coordinator {
         topics: &dyn Topics,
     ) -> Result<Response, ApiError> {
         let id = &body.group_id;
-        let member = MemberId::new(&body.member_id);
-        let is_member = self.streams_group(at, id)?.members.members().contains_key(&member);
+        let leave = Leave {
+            member: MemberId::new(&body.member_id),
+            instance: body.instance_id,
+            is_temporary: body.member_epoch == STATIC_LEAVE,
+        };
+        let changes = self.streams_group(at, id)?.plan_leave(&leave);
         // As in Kafka, a member that has been fenced can still stop its application.
         self.on_streams_group((now, topics), at, id, |group, _| {
-            group.request_shutdown(body.shutdown_application, &member)
+            group.request_shutdown(body.shutdown_application, &leave.member)
         });
-        if !is_member {
-            return Err(ApiError::new(
-                ErrorCode::UNKNOWN_MEMBER_ID,
-                format!("Member {member} is not a member of group {id}."),
-            ));
-        }
-        self.write_streams(now, at, id, self.streams_group(at, id)?.plan_removal(&[member]));
+        self.write_streams(now, at, id, changes?);
         self.schedule(at, id);
-        Ok(Response { member_id: body.member_id, member_epoch: LEAVE, ..Default::default() })
+        Ok(Response {
+            member_id: body.member_id,
+            member_epoch: body.member_epoch,
+            ..Default::default()
+        })
     }
 
     /// Removes the members whose session or rebalance timeout has expired.
@@ -222,7 +244,10 @@ impl Coordinator {
         let topics_version = self.topics_version ^ topics.permissions_version();
         let ctx = Context { now, config: &self.config, session, topics, topics_version };
         group.members.apply_session_timeout(&ctx);
+        let before = group.bytes(id);
         let result = call(group, ctx);
+        let after = group.bytes(id);
+        shard.resized(before, after);
         self.schedule(at, id);
         result
     }
@@ -289,7 +314,7 @@ fn shutdown_status(member: &MemberId) -> Status {
     Status { status_code: SHUTDOWN_APPLICATION, status_detail }
 }
 
-/// The rules of Kafka 4.3, including the parts of KIP-1071 that it does not support.
+/// The rules of Kafka 4.4, including the parts of KIP-1071 that it does not support.
 fn validate(body: &Request) -> Result<(), ApiError> {
     let is_join = body.member_epoch == JOIN;
     let tasks = [&body.active_tasks, &body.standby_tasks, &body.warmup_tasks];
@@ -299,16 +324,13 @@ fn validate(body: &Request) -> Result<(), ApiError> {
         .flat_map(|topology| &topology.subtopologies)
         .any(|it| !it.source_topic_regex.is_empty());
     let rules = [
-        (body.instance_id.is_some(), "Static membership is not yet supported."),
-        (body.task_offsets.is_some(), "TaskOffsets are not supported yet."),
-        (body.task_end_offsets.is_some(), "TaskEndOffsets are not supported yet."),
-        (
-            body.warmup_tasks.as_ref().is_some_and(|tasks| !tasks.is_empty()),
-            "WarmupTasks are not supported yet.",
-        ),
         (has_regex, "Regular expressions for source topics are not supported yet."),
         (body.member_id.trim().is_empty(), "MemberId can't be empty."),
         (body.group_id.trim().is_empty(), "GroupId can't be empty."),
+        (
+            body.instance_id.as_ref().is_some_and(|instance| instance.trim().is_empty()),
+            "InstanceId can't be empty.",
+        ),
         (
             body.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()),
             "RackId can't be empty.",
@@ -322,7 +344,11 @@ fn validate(body: &Request) -> Result<(), ApiError> {
             "All tasks must be empty when (re-)joining.",
         ),
         (is_join && body.topology.is_none(), "Topology must be non-null when (re-)joining."),
-        (body.member_epoch < LEAVE, "MemberEpoch is invalid."),
+        (
+            body.member_epoch == STATIC_LEAVE && body.instance_id.is_none(),
+            "InstanceId can't be null.",
+        ),
+        (body.member_epoch < STATIC_LEAVE, "MemberEpoch is invalid."),
         (
             tasks.iter().any(|list| list.is_some() != tasks[0].is_some()),
             "If one task-type is non-null, all must be non-null.",

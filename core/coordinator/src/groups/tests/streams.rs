@@ -5,8 +5,8 @@ use klamm_protocol::wire::api::streams_group_describe::{
     DescribedGroup, StreamsGroupDescribeRequest,
 };
 use klamm_protocol::wire::api::streams_group_heartbeat::{
-    CopartitionGroup, Endpoint, StreamsGroupHeartbeatRequest as Request,
-    StreamsGroupHeartbeatResponse as Reply, Subtopology, TaskIds, TopicInfo, Topology,
+    CopartitionGroup, Endpoint, KeyValue, StreamsGroupHeartbeatRequest as Request,
+    StreamsGroupHeartbeatResponse as Reply, Subtopology, TaskIds, TaskOffset, TopicInfo, Topology,
 };
 
 fn bench() -> Bench {
@@ -70,14 +70,17 @@ fn join_t(member: &str) -> Request {
     join(member, vec![reader("0", &["t"], &[], &[])])
 }
 
+/// A request of the static member `i`.
+fn as_static(request: Request) -> Request {
+    Request { instance_id: Some("i".into()), process_id: Some("p".into()), ..request }
+}
+
+fn indexes<'a>(tasks: impl IntoIterator<Item = &'a TaskIds>) -> Vec<i32> {
+    tasks.into_iter().flat_map(|tasks| &tasks.partitions).map(|index| index.0).collect()
+}
+
 fn active(reply: &Reply) -> Vec<i32> {
-    reply
-        .active_tasks
-        .iter()
-        .flatten()
-        .flat_map(|tasks| &tasks.partitions)
-        .map(|index| index.0)
-        .collect()
+    indexes(reply.active_tasks.iter().flatten())
 }
 
 fn statuses(reply: &Reply) -> Vec<i8> {
@@ -88,7 +91,7 @@ impl Bench {
     /// The response, and the names and partition counts of the topics to create.
     fn streams_heartbeat(&mut self, request: Request) -> (Reply, Vec<(String, i32)>) {
         let mut missing = Vec::new();
-        let token = self.ask(0, |it, now, caller, topics| {
+        let token = self.ask(1, |it, now, caller, topics| {
             missing = it.streams_heartbeat(now, caller, request, &|_| None, topics)
         });
         let Response::StreamsGroupHeartbeat(reply) = self.response(token).clone() else {
@@ -104,10 +107,11 @@ impl Bench {
     fn describe_streams(&mut self) -> DescribedGroup {
         let request = StreamsGroupDescribeRequest {
             group_ids: vec!["g".into()],
-            include_authorized_operations: false,
+            include_topology_description: true,
+            ..Default::default()
         };
         let token =
-            self.ask(0, |it, now, caller, _| it.describe_streams_groups(now, &caller, request));
+            self.ask(1, |it, now, caller, _| it.describe_streams_groups(now, &caller, request));
         let Response::StreamsGroupDescribe(response) = self.response(token) else {
             panic!("another response")
         };
@@ -275,4 +279,190 @@ fn threads_share_an_endpoint_whose_epoch_survives_a_failover() {
         ..join_t("c")
     });
     assert_eq!(reply.partitions_by_user_endpoint, Some(Vec::new()));
+}
+
+/// The static member `a` with the tasks 0 and 1, and `b` with task 2, in epoch 3.
+fn static_pair() -> Bench {
+    let mut bench = bench();
+    bench.send_streams(as_static(join_t("a")));
+    bench.send_streams(join_t("b"));
+    bench.send_streams(as_static(owning("a", 2, &[0, 1, 2])));
+    bench.send_streams(as_static(owning("a", 2, &[0, 1])));
+    assert_eq!(active(&bench.send_streams(owning("b", 3, &[]))), [2]);
+    bench
+}
+
+#[test]
+fn a_static_member_returns_to_its_tasks_without_a_rebalance_also_across_a_failover() {
+    let mut bench = static_pair();
+    let commit = |bench: &mut Bench, member| {
+        let body = Bench::commit_request("g", member, 3, 1);
+        let token = bench.ask(9, |it, now, caller, topics| it.commit(now, &caller, &body, topics));
+        bench.committed(token)
+    };
+    assert_eq!(bench.send_streams(as_static(owning("a", -2, &[]))).member_epoch, -2);
+    assert_eq!(commit(&mut bench, "a"), ErrorCode::STALE_MEMBER_EPOCH);
+    bench.crash(false);
+    let member = bench.describe_streams().members.remove(0);
+    assert_eq!((member.member_epoch, member.instance_id.as_deref()), (-2, Some("i")));
+
+    let user_endpoint = Some(Endpoint { host: "new".into(), port: 80 });
+    let reply = bench.send_streams(as_static(Request { user_endpoint, ..join_t("a2") }));
+    assert_eq!((reply.member_epoch, active(&reply)), (3, vec![0, 1]));
+    bench.crash(false);
+    let group = bench.describe_streams();
+    let ids: Vec<_> = group.members.iter().map(|member| &*member.member_id).collect();
+    assert_eq!((group.group_epoch, &*group.group_state, ids), (3, "Stable", vec!["a2", "b"]));
+    assert_eq!(
+        ["a", "a2"].map(|member| commit(&mut bench, member)),
+        [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::NONE]
+    );
+}
+
+#[test]
+fn an_instance_id_has_one_member() {
+    let mut bench = static_pair();
+    let of = |instance: &str, request| Request { instance_id: Some(instance.into()), ..request };
+    for (request, error) in [
+        (of("i", join_t("x")), ErrorCode::UNRELEASED_INSTANCE_ID),
+        (of("i", owning("x", 3, &[])), ErrorCode::FENCED_INSTANCE_ID),
+        (of("i", owning("x", -2, &[])), ErrorCode::FENCED_INSTANCE_ID),
+        (of("i", owning("x", -1, &[])), ErrorCode::FENCED_INSTANCE_ID),
+        (of("j", owning("b", 3, &[])), ErrorCode::UNKNOWN_MEMBER_ID),
+        (of(" ", join_t("x")), ErrorCode::INVALID_REQUEST),
+        (owning("b", -2, &[]), ErrorCode::INVALID_REQUEST),
+        (of("i", owning("a", -3, &[])), ErrorCode::INVALID_REQUEST),
+        (of("i", owning("a", -1, &[])), ErrorCode::NONE),
+        (of("i", join_t("x")), ErrorCode::NONE),
+    ] {
+        assert_eq!(bench.send_streams(request.clone()).error_code, error, "{request:?}");
+    }
+}
+
+#[test]
+fn a_static_member_that_returns_in_another_process_begins_an_epoch_and_has_no_old_endpoint() {
+    let mut bench = static_pair();
+    let user_endpoint = Some(Endpoint { host: "old".into(), port: 80 });
+    bench.send_streams(as_static(Request { user_endpoint, ..owning("a", 3, &[0, 1]) }));
+    bench.send_streams(as_static(owning("a", -2, &[])));
+    let reply =
+        bench.send_streams(Request { process_id: Some("q".into()), ..as_static(join_t("a2")) });
+    assert_eq!((reply.member_epoch, active(&reply)), (4, vec![0, 1]));
+    assert_eq!(bench.describe_streams().members[0].user_endpoint, None);
+}
+
+#[test]
+fn a_static_member_that_leaves_while_revoking_stays_until_its_session_expires() {
+    let mut bench = bench();
+    bench.send_streams(as_static(join_t("a")));
+    bench.send_streams(join_t("b"));
+    bench.send_streams(as_static(owning("a", 2, &[0, 1, 2])));
+    bench.send_streams(as_static(owning("a", -2, &[])));
+    bench.pass(Duration::from_secs(44));
+    assert_eq!(active(&bench.send_streams(owning("b", 3, &[]))), [2]);
+    bench.pass(Duration::from_secs(2));
+    assert_eq!(active(&bench.send_streams(owning("b", 3, &[2]))), [0, 1, 2]);
+}
+
+#[test]
+fn a_task_changes_its_role_on_a_member_in_one_step() {
+    let mut bench = bench();
+    bench.catalog.1.insert("streams.num.standby.replicas".into(), "1".into());
+    for member in ["a", "b", "c"] {
+        let state_changelog_topics = vec![TopicInfo { name: "t".into(), ..changelog() }];
+        let stateful = Subtopology { state_changelog_topics, ..reader("0", &["t"], &[], &[]) };
+        bench.send_streams(join(member, vec![stateful]));
+    }
+    let mut step = |member, epoch, active: &[i32], standby: &[i32]| {
+        let standby_tasks = owning(member, epoch, standby).active_tasks;
+        bench.send_streams(Request { standby_tasks, ..owning(member, epoch, active) });
+        let it = bench.describe_streams().members.into_iter().find(|it| it.member_id == member);
+        let it = it.unwrap();
+        (
+            it.member_epoch,
+            indexes(&it.assignment.active_tasks),
+            indexes(&it.assignment.standby_tasks),
+        )
+    };
+    // Task 1 moves from `a` to `b`, which keeps its standby until then.
+    assert_eq!(step("b", 3, &[], &[0, 1]), (4, vec![], vec![0, 1]));
+    assert_eq!(step("a", 2, &[0, 1, 2], &[]), (2, vec![0], vec![1, 2]));
+    assert_eq!(step("b", 4, &[], &[0, 1]), (4, vec![], vec![0, 1]));
+    assert_eq!(step("a", 2, &[0], &[1, 2]), (4, vec![0], vec![1, 2]));
+    assert_eq!(step("b", 4, &[], &[0, 1]), (4, vec![1], vec![0]));
+}
+
+#[test]
+fn a_task_stays_if_the_member_that_was_to_get_it_leaves_first() {
+    let mut bench = bench();
+    for member in ["c", "a", "b"] {
+        bench.send_streams(join_t(member));
+    }
+    bench.send_streams(owning("b", -1, &[]));
+    assert_eq!(active(&bench.send_streams(owning("c", 2, &[0, 1, 2]))), [0, 1]);
+}
+
+#[test]
+fn a_task_goes_to_the_member_with_the_most_local_state() {
+    let mut bench = Bench::new();
+    let at = |offset| TaskOffset {
+        subtopology_id: "0".into(),
+        partition: PartitionIndex(0),
+        offset: Offset(offset),
+    };
+    for (member, offsets) in [("a", vec![]), ("b", vec![at(5)]), ("c", vec![at(9)])] {
+        bench.send_streams(Request { task_offsets: Some(offsets), ..join_t(member) });
+    }
+    bench.pass(Duration::from_secs(3));
+    let with_end =
+        |member| Request { task_end_offsets: Some(vec![at(10)]), ..owning(member, 1, &[]) };
+    assert_eq!(
+        ["a", "b", "c"].map(|member| active(&bench.send_streams(with_end(member)))),
+        [[1], [2], [0]]
+    );
+    let twice = Request { task_offsets: Some(vec![at(1), at(2)]), ..owning("c", 4, &[0]) };
+    assert_eq!(bench.send_streams(twice).error_code, ErrorCode::INVALID_REQUEST);
+    let member = bench.describe_streams().members.remove(2);
+    assert_eq!((member.task_offsets, member.task_end_offsets), (vec![at(9)], vec![at(10)]));
+}
+
+#[test]
+fn required_client_tags_begin_an_epoch_and_are_reported_missing_from_version_1() {
+    let mut bench = bench();
+    let client_tags = Some(vec![KeyValue { key: "zone".into(), value: "1".into() }]);
+    assert_eq!(statuses(&bench.send_streams(Request { client_tags, ..join_t("a") })), [0; 0]);
+    bench.catalog.1.insert("streams.rack.aware.assignment.tags".into(), "zone, rack".into());
+    let reply = bench.send_streams(owning("a", 2, &[0, 1, 2]));
+    assert_eq!((reply.member_epoch, statuses(&reply)), (3, vec![6]));
+    assert!(reply.status.unwrap()[0].status_detail.contains("[rack]"));
+    bench.crash(false);
+    let token = bench.ask(0, |it, now, caller, topics| {
+        it.streams_heartbeat(now, caller, owning("a", 3, &[0, 1, 2]), &|_| None, topics);
+    });
+    let Response::StreamsGroupHeartbeat(reply) = bench.response(token) else {
+        panic!("another response")
+    };
+    assert_eq!((reply.member_epoch, statuses(reply)), (3, vec![]));
+}
+
+#[test]
+fn responses_have_the_settings_and_the_assignor_but_no_topology_description() {
+    let mut bench = bench();
+    bench.catalog.1.insert("streams.acceptable.recovery.lag".into(), "5000000000".into());
+    let reply = bench.send_streams(join_t("a"));
+    assert_eq!(
+        (
+            reply.acceptable_recovery_lag,
+            reply.task_offset_interval_ms,
+            reply.topology_description_required
+        ),
+        (5_000_000_000, 60_000, false)
+    );
+    bench.send_streams(owning("a", -1, &[]));
+    let group = bench.describe_streams();
+    assert_eq!(
+        (group.assignor_name.as_deref(), group.topology_description_status),
+        (Some("sticky"), 1)
+    );
+    assert_eq!((group.group_epoch, group.assignment_epoch), (3, 3));
 }

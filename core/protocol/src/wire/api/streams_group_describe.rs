@@ -1,6 +1,7 @@
 //! StreamsGroupDescribe: the topologies, members and tasks of streams groups.
 
 pub use super::streams_group_heartbeat::{Endpoint, KeyValue, TaskIds, TaskOffset, TopicInfo};
+use super::streams_group_topology_description_update::TopologyDescription;
 use crate::error::ErrorCode;
 use crate::wire::macros::message;
 
@@ -9,6 +10,7 @@ message! {
     StreamsGroupDescribeRequest {
         group_ids: Vec<String> = ..,
         include_authorized_operations: bool = ..,
+        include_topology_description: bool = 1..,
     }
 }
 
@@ -29,6 +31,9 @@ message! {
         topology: Option<Topology> = ..,
         members: Vec<Member> = ..,
         authorized_operations: i32 = ..; default i32::MIN,
+        topology_description: Option<TopologyDescription> = 1..,
+        topology_description_status: i8 = 1..,
+        assignor_name: Option<String> = 1..,
     }
 
     Topology {

@@ -5,7 +5,8 @@ use crate::id::{Offset, PartitionIndex};
 use crate::wire::macros::message;
 
 message! {
-    /// Member epoch 0 joins, and -1 leaves. Null fields are unchanged.
+    /// Member epoch 0 joins, -1 leaves, and -2 is a static member's temporary leave. Null fields
+    /// are unchanged.
     StreamsGroupHeartbeatRequest {
         group_id: String = ..,
         member_id: String = ..,
@@ -85,12 +86,14 @@ message! {
         member_id: String = ..,
         member_epoch: i32 = ..,
         heartbeat_interval_ms: i32 = ..,
-        acceptable_recovery_lag: i32 = ..,
+        acceptable_recovery_lag_legacy: i32 = 0..=0,
         task_offset_interval_ms: i32 = ..,
+        acceptable_recovery_lag: i64 = 1..; default -1,
         status: Option<Vec<Status>> = ..; default Some(Vec::new()),
         active_tasks: Option<Vec<TaskIds>> = ..,
         standby_tasks: Option<Vec<TaskIds>> = ..,
         warmup_tasks: Option<Vec<TaskIds>> = ..,
+        topology_description_required: bool = 1..,
         endpoint_information_epoch: i32 = ..,
         partitions_by_user_endpoint: Option<Vec<EndpointToPartitions>> = ..,
     }

@@ -33,6 +33,8 @@ message! {
         metadata_hash: i64 = ..,
         validated_topology_epoch: i32 = ..; tag 0; default -1,
         last_assignment_configs: Option<Vec<KeyValue>> = ..; tag 1,
+        stored_description_topology_epoch: i32 = ..; tag 2; default -1,
+        failed_description_topology_epoch: i32 = ..; tag 3; default -1,
     }
 }
 

@@ -204,6 +204,9 @@ pub(crate) fn authorize(
 
         // Streams groups. `streams_topics` checks the creation of internal topics.
         Request::StreamsGroupHeartbeat(body) => streams_group_heartbeat(access, body)?,
+        Request::StreamsGroupTopologyDescriptionUpdate(body) => {
+            require(access.group(Op::READ, &body.group_id), GROUP)?
+        }
         Request::StreamsGroupDescribe(body) => {
             reject_unless!(rejected, body.group_ids, GROUP, None, |group| access
                 .group(Op::DESCRIBE, group))

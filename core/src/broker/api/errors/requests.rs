@@ -150,6 +150,9 @@ fn fail_streams_groups(request: &Request, Failure { code: error_code, message, .
         Request::StreamsGroupHeartbeat(_) => {
             with!(streams_group_heartbeat::StreamsGroupHeartbeatResponse { error_code, error_message: message.map(str::to_owned) }).into()
         }
+        Request::StreamsGroupTopologyDescriptionUpdate(_) => {
+            with!(streams_group_topology_description_update::StreamsGroupTopologyDescriptionUpdateResponse { error_code, error_message: message.map(str::to_owned) }).into()
+        }
         Request::StreamsGroupDescribe(body) => with!(streams_group_describe::StreamsGroupDescribeResponse {
             groups: each(&body.group_ids, |id| with!(streams_group_describe::DescribedGroup { group_id: id.clone(), error_code })),
         }).into(),

@@ -32,6 +32,7 @@ fn of_response(response: &mut Response) -> Option<&mut i32> {
         CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials
         GetTelemetrySubscriptions PushTelemetry ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge
         DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets StreamsGroupHeartbeat StreamsGroupDescribe
+        StreamsGroupTopologyDescriptionUpdate
     ], without [
         Vote BeginQuorumEpoch EndQuorumEpoch DescribeQuorum Envelope SaslHandshake SaslAuthenticate WriteTxnMarkers InitializeShareGroupState
         ReadShareGroupState WriteShareGroupState DeleteShareGroupState ReadShareGroupStateSummary

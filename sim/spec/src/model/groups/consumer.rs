@@ -150,6 +150,9 @@ impl ConsumerGroup {
     pub(super) fn remove(&mut self, members: &[String], metadata: Metadata) {
         self.members.retain(|id, _| !members.contains(id));
         self.update_epoch(true, metadata);
+        if self.members.is_empty() {
+            (self.assignment_epoch, self.assigned_at) = (self.epoch, None);
+        }
     }
 
     /// Begins a group epoch if the subscriptions or the subscribed topics have changed.

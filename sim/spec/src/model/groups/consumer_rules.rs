@@ -165,6 +165,7 @@ fn heartbeat(
 ) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
     let id = member_id(request, group, actual);
     let size = group.members.len();
+    let assignors = preferred_assignors(model, group);
     let is_known = group.members.contains_key(&id);
     let is_join = request.member_epoch == JOIN;
     model.groups.exclude_if(
@@ -191,6 +192,13 @@ fn heartbeat(
     let is_new = group.members.len() > size;
     let has_changed =
         has_resubscribed || (is_new && model.differs(Difference::EveryJoinBeginsEpoch));
+    let preferred = preferred_assignors(model, group);
+    let has_new_assignor = preferred != assignors;
+    model.groups.exclude_if(
+        !has_changed && has_new_assignor && preferred.len().max(assignors.len()) > 1,
+        Unspecified::TiedAssignors,
+    );
+    let has_changed = has_changed || has_new_assignor;
     model.groups.exclude_if(
         is_new && !has_changed && group.assignment_epoch < group.epoch,
         Unspecified::EmptySubscription,

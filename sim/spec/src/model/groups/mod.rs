@@ -62,6 +62,9 @@ pub(crate) enum Unspecified {
     /// A member without a subscription joins while a target assignment is due. Kafka can then give
     /// it partitions, which are unused.
     EmptySubscription,
+    /// A member's vote makes or breaks a tie between assignors. Whether that changes the assignor,
+    /// and so begins an epoch, depends on the order of a hash map in Kafka.
+    TiedAssignors,
     /// After a fault, a join may wait in one possible state and be answered in another.
     UncertainGroup,
     /// The ACLs deny the description from which the model learns the broker's choices.

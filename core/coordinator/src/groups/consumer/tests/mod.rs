@@ -354,6 +354,25 @@ fn range_assignor_splits_equal_topics_identically() {
 }
 
 #[test]
+fn another_preferred_assignor_begins_an_epoch() {
+    let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
+    a.join(&mut table).expect("it is admitted");
+    let epochs = ["uniform", "range"].map(|name| {
+        let heartbeat = Heartbeat { epoch: 1, ..a.clone().prefer(name).heartbeat };
+        table.send(&heartbeat).expect("a member").epoch
+    });
+    assert_eq!(epochs, [1, 2]);
+}
+
+#[test]
+fn assignment_epoch_follows_the_group_epoch_when_the_last_member_leaves() {
+    let (mut table, mut a) = (Table::new(), Consumer::new("a", &["t"]));
+    a.join(&mut table).expect("it is admitted");
+    table.leave(&a.leave()).expect("a member");
+    assert_eq!((table.group.epoch(), table.group.assignment_epoch()), (2, 2));
+}
+
+#[test]
 fn most_preferred_assignor_is_selected() {
     let config = GroupConfig::default();
     let vote = |assignor: Option<&str>| Subscription {
