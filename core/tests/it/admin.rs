@@ -462,7 +462,7 @@ fn describe_configs_reports_the_source_of_each_value() {
         ("num.io.threads", "8"),
     ]);
     create(&mut bench, "t", 1);
-    assert_eq!(describe(&mut bench, 2, "t").configs.len(), 36);
+    assert_eq!(describe(&mut bench, 2, "t").configs.len(), 37);
     assert_eq!(setting(&mut bench, "t", "segment.bytes"), ("1073741824".to_owned(), 4));
     // Like Kafka 4.3.1, it shows the hours from the file by their value, without a source.
     assert_eq!(setting(&mut bench, "t", "retention.ms"), ("604800000".to_owned(), 5));

@@ -179,6 +179,9 @@ pub struct Plan {
     /// The dead letters of the share group, if the run has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<DeadLetterKnobs>,
+    /// Whether some members of the streams groups, if the run has any, are static.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_static_streams_members: bool,
     /// Tiered storage, if the run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiering: Option<TieringKnobs>,
