@@ -11,6 +11,9 @@ table! {
     /// most 15000.
     CONSUMER_ASSIGNMENT_INTERVAL_MS: Int = 1000; valid AtLeast(0);
         inherits &[keys::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS.key],
+    /// Has no effect: the coordinator computes assignments on its own thread.
+    CONSUMER_ASSIGNOR_OFFLOAD_ENABLE: Boolean = true; is_internal true;
+        inherits &[keys::GROUP_CONSUMER_ASSIGNOR_OFFLOAD_ENABLE.key],
     /// The heartbeat interval given to the members of this consumer group.
     CONSUMER_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1);
         inherits &[keys::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.key],
@@ -26,6 +29,9 @@ table! {
     /// Has no effect: a share group gets its assignment at the next heartbeat.
     SHARE_ASSIGNMENT_INTERVAL_MS: Int = 1000; valid AtLeast(0);
         inherits &[keys::GROUP_SHARE_ASSIGNMENT_INTERVAL_MS.key],
+    /// Has no effect: the coordinator computes assignments on its own thread.
+    SHARE_ASSIGNOR_OFFLOAD_ENABLE: Boolean = true; is_internal true;
+        inherits &[keys::GROUP_SHARE_ASSIGNOR_OFFLOAD_ENABLE.key],
     /// Where a share group starts in a new partition: `latest`, `earliest`, or `by_duration:` and
     /// an ISO 8601 duration such as `PT1H`.
     SHARE_AUTO_OFFSET_RESET: String = "latest",

@@ -109,6 +109,7 @@ table! {
     FOLLOWER_REPLICATION_THROTTLED_RATE: Long = 9_223_372_036_854_775_807; valid AtLeast(0);
         is_dynamic true,
     GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS: String = "1000"; class Ignored; is_dynamic true,
+    GROUP_CONSUMER_ASSIGNOR_OFFLOAD_ENABLE: String = "true"; class Ignored; is_dynamic true,
     /// The server-side assignors for consumer groups; the first is the default.
     GROUP_CONSUMER_ASSIGNORS: List = "uniform,range"; valid Words(&["uniform", "range"]),
     /// The heartbeat interval given to consumer group members.
@@ -155,9 +156,12 @@ table! {
     /// The minimum session timeout that a member may request.
     GROUP_MIN_SESSION_TIMEOUT_MS: Int = 6000,
     GROUP_SHARE_ASSIGNMENT_INTERVAL_MS: String = "1000"; class Ignored; is_dynamic true,
+    GROUP_SHARE_ASSIGNOR_OFFLOAD_ENABLE: String = "true"; class Ignored; is_dynamic true,
     GROUP_SHARE_ASSIGNORS: String = "simple"; class Ignored,
     /// How often a record is delivered to a share group before it is archived.
     GROUP_SHARE_DELIVERY_COUNT_LIMIT: Int = 5; valid Between(2, 25),
+    GROUP_SHARE_DLQ_MANAGER_CLASS_NAME: String =
+        "org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager"; class Ignored,
     /// The heartbeat interval given to the members of a share group.
     GROUP_SHARE_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1),
     GROUP_SHARE_INITIALIZE_RETRY_INTERVAL_MS: String = "30000"; class Ignored,

@@ -233,7 +233,8 @@ def dead_letters(k: Kit, is_copied: bool) -> Body:
         says["end offsets"] = [k.list_offsets(topic, LATEST, partition=partition)["offset"] for partition in (0, 1)]
         says["letters"] = []
         for _, key, value, headers in records_with_headers(k.fetch(topic)["responses"][0]["partitions"][0]["records"]):
-            texts = [[name.decode(), text.decode()] for name, text in headers]
+            # klamm also copies the record's own headers, and adds the topic id.
+            texts = [[name.decode(), text.decode()] for name, text in headers if name.startswith(b"__dlq.errors.")]
             says["letters"].append({"key": key and key.decode(), "value": value and value.decode(), "headers": texts})
         return says
     finally:

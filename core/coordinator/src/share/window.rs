@@ -519,8 +519,8 @@ impl Window {
         }
         self.drop_complete();
         self.jump_if_empty(start);
-        if self.records.is_empty() && self.start < start {
-            self.extend(1);
+        if self.records.is_empty() {
+            while self.end() < start && self.extend(settings.locks_max) {}
         }
         self.changes += u64::from(self.start > before);
         self.refresh();

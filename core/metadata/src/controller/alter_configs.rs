@@ -574,7 +574,8 @@ fn current_list(
         | ResourceKind::BrokerLogger
         | ResourceKind::ClientMetrics
         | ResourceKind::Group => {
-            (topic::key(name), format!("Can't {op} to key {name} because its type is not LIST."))
+            let key = if resource.kind == ResourceKind::Group { group::key } else { topic::key };
+            (key(name), format!("Can't {op} to key {name} because its type is not LIST."))
         }
     };
     let Some(key) = key.filter(|key| key.kind == Kind::List) else {

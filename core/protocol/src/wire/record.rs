@@ -30,6 +30,14 @@ pub struct Payload {
     pub headers: Vec<Header>,
 }
 
+impl Payload {
+    /// An upper bound of its size in a batch, before compression.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        record_bytes(self)
+    }
+}
+
 /// A record with its position in a log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Record {

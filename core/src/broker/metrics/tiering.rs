@@ -1,5 +1,6 @@
 //! The metrics of tiered storage.
 
+use crate::broker::tiering::delayed_from;
 use crate::broker::view::View;
 use klamm_log::log::Log;
 use klamm_protocol::id::Offset;
@@ -48,7 +49,9 @@ impl View<'_> {
                 replicas.remote().topic(id).is_some_and(|topic| !topic.is_copy_disabled)
             });
             all.backlog_bytes += log.map_or(0, |log| {
-                bytes_from(log, manifest.map_or(Offset::ZERO, |manifest| manifest.end()))
+                let from = manifest.map_or(Offset::ZERO, |manifest| manifest.end());
+                let delayed = delayed_from(&self.broker().cx, replicas, id, from);
+                bytes_from(log, from) - delayed.map_or(0, |at| bytes_from(log, at.max(from)))
             });
         }
         all

@@ -485,7 +485,8 @@ impl Tiering {
         }
         let writer = self.writers.get_mut(&id).expect("the attempt is current");
         // A claim alone does not show that uploads work.
-        if !is_claim || writer.backlog(replicas, id).is_none() {
+        let is_due = |from| super::delayed_from(cx, replicas, id, from).is_none_or(|at| at > from);
+        if !is_claim || !writer.backlog(replicas, id).is_some_and(|(_, it)| is_due(it.start)) {
             writer.failures = 0;
         }
         retention::delete_local(cx, replicas, id, writer);

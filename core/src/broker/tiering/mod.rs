@@ -19,6 +19,7 @@ mod upload;
 mod writer;
 
 pub(crate) use publisher::GroupOffsets;
+pub(crate) use writer::delayed_from;
 
 use super::context::{Alert, Context, Deadline, Operations, Phase, TimerKind, Timers, earliest};
 use super::metadata::MetadataManager;

@@ -285,9 +285,7 @@ impl Writer {
         let segments = leader.log.segments().all();
         let at =
             segments.partition_point(|segment| segment.base <= backlog.start).checked_sub(1)?;
-        if let Some(lag) = replicas.remote().topic(id)?.copy_lag
-            && let Some(delayed) = first_delayed(&segments[at..], lag, cx.wall())
-        {
+        if let Some(delayed) = delayed_from(cx, replicas, id, backlog.start) {
             backlog.end = Some(backlog.end.min(delayed)).filter(|end| *end > backlog.start)?;
         }
         let (segment, next) = (segments[at], segments.get(at + 1).map(|next| next.base));
@@ -300,6 +298,19 @@ impl Writer {
         mutant!(RemoteSegmentsOverlap, let backlog = segment.base..backlog.end);
         is_due.then_some(backlog)
     }
+}
+
+/// Where the topic's copy lag begins to hold back the segments from the one with `from` on.
+pub(crate) fn delayed_from(
+    cx: &Context,
+    replicas: &ReplicaManager,
+    id: PartitionId,
+    from: Offset,
+) -> Option<Offset> {
+    let lag = replicas.remote().topic(id)?.copy_lag?;
+    let segments = replicas.log(id)?.segments().all();
+    let at = segments.partition_point(|segment| segment.base <= from).saturating_sub(1);
+    first_delayed(&segments[at..], lag, cx.wall())
 }
 
 /// The base offset of the first segment that has reached neither lag. A timestamp in the future

@@ -212,7 +212,7 @@ async fn with_progress(
 ) -> Result<(Described, Progress)> {
     let is_missing = matches!(outcome, Err((ErrorCode::GROUP_ID_NOT_FOUND, _)));
     if is_missing
-        && let Some(ShareGroup { state, members, assignor, owners, starts, lags }) =
+        && let Some(ShareGroup { state, members, assignor, owners, starts, lags, .. }) =
             share::find(admin, at, name).await?
     {
         let progress = Progress { committed: starts, owners: owners.clone(), reported: lags };

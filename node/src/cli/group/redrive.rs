@@ -1,7 +1,7 @@
 //! `klamm group redrive`: sends a share group's dead letters back to their source partitions.
 //!
 //! Each transaction holds some records, and the offset of their dead letters in a consumer group of
-//! its own. So a run that is interrupted or repeated sends nothing twice.
+//! its own. So a run that is interrupted or repeated handles no dead letter twice.
 
 use super::{describe, share};
 use crate::cli::ask::{accept, leader, refusal};
@@ -23,7 +23,9 @@ use klamm_net::client::driver::Client;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, Uuid};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use klamm_protocol::wire::api::fetch::{
+    AbortedTransaction, FetchPartition, FetchRequest, FetchTopic,
+};
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{Payload, Records};
 use klamm_protocol::wire::records::dead_letter::DeadLetter;
@@ -51,7 +53,10 @@ impl Redrive {
         let name = printable(&self.group);
         let at = admin.coordinator(&self.group).await?;
         let found = share::find(admin, &at, &self.group).await?;
-        let sources = found.with_context(|| format!("there is no share group `{name}`"))?.starts;
+        let found = found.with_context(|| format!("there is no share group `{name}`"))?;
+        if found.is_incomplete {
+            bail!("cannot list all partitions of `{name}`; try again in a moment");
+        }
         let key = ERRORS_DEADLETTERQUEUE_TOPIC_NAME.name;
         let described = configs::describe(admin, None, GROUP, &self.group).await?;
         let topic = configs::value(&described, key).filter(|topic| !topic.is_empty());
@@ -70,7 +75,7 @@ impl Redrive {
         if count > 0 && !self.confirm.approve(&[warning])? {
             return Ok(());
         }
-        let mut run = Run::new(admin, self.group, id, sources);
+        let mut run = Run::new(admin, self.group, id, found.starts);
         if count > 0 {
             run.begin().await?;
             // An earlier run's last transaction has ended only now.
@@ -101,7 +106,7 @@ struct Run {
     /// name others.
     sources: Offsets,
     producer: Client<TransactionalProducer>,
-    /// A leader change can write a dead letter twice.
+    /// A broker that retries can write a dead letter twice.
     seen: BTreeSet<(TopicPartition, Option<Uuid>, Offset)>,
     /// The latest fetch from a source partition.
     cache: Option<(TopicPartition, Fetched)>,
@@ -166,7 +171,7 @@ impl Run {
                     break;
                 }
                 if let Some(record) = self.resolve(admin, payload).await? {
-                    bytes += record.payload.value.as_ref().map_or(0, |value| value.len());
+                    bytes += record.payload.bytes_max();
                     records.push(record);
                 }
             }
@@ -177,27 +182,17 @@ impl Run {
 
     /// The record to send for a record of the dead-letter topic, if there is one.
     async fn resolve(&mut self, admin: &mut Admin, payload: Payload) -> Result<Option<NewRecord>> {
-        let Some(mut letter) = DeadLetter::decode(payload).filter(|it| it.group == self.group)
-        else {
+        let Some(letter) = DeadLetter::decode(payload).filter(|it| it.group == self.group) else {
             return Ok(None);
         };
         if !self.seen.insert((letter.source.clone(), letter.topic_id, letter.offset)) {
             return Ok(None);
         }
-        let payload = if !self.sources.contains_key(&letter.source) {
-            Err("the group has no offset in that partition")
-        } else if let Some(copy) = letter.copy.take() {
-            Ok(copy)
-        } else {
-            let original = self.read_source(admin, &letter).await?;
-            original.ok_or("the record is deleted, and its dead letter has no copy")
-        };
+        let payload = self.find_record(admin, &letter).await?;
         let DeadLetter { source, offset, .. } = letter;
         if let Err(why) = payload {
-            eprintln!(
-                "klamm: warning: skipping offset {offset} of {}: {why}",
-                printable(&source.to_string())
-            );
+            let source = printable(&source.to_string());
+            eprintln!("klamm: warning: skipping offset {offset} of {source}: {why}");
             self.skipped += 1;
         }
         Ok(payload.ok().map(|payload| NewRecord {
@@ -209,23 +204,41 @@ impl Run {
         }))
     }
 
-    async fn read_source(
+    /// The inner error says why no later run could send the record either. The source is read even
+    /// if there is a copy: only it shows an abort, and Kafka's copies have no headers.
+    async fn find_record(
         &mut self,
         admin: &mut Admin,
         letter: &DeadLetter,
-    ) -> Result<Option<Payload>> {
+    ) -> Result<Result<Payload, &'static str>> {
+        if !self.sources.contains_key(&letter.source) {
+            // Offsets are also missing if their topic may not be described.
+            let metadata = admin.metadata(Some(&[letter.source.topic.to_string()])).await?;
+            let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+            if metadata.topics.iter().any(|topic| topic.error_code == denied) {
+                return Err(refusal(&letter.source.to_string(), denied, None));
+            }
+            return Ok(Err("the group has no offset in that partition"));
+        }
         let is_usable = |(part, fetched): &(TopicPartition, Fetched)| {
             *part == letter.source && fetched.records.contains_key(&letter.offset)
         };
-        let (part, fetched) = match self.cache.take().filter(is_usable) {
+        let cached = match self.cache.take().filter(is_usable) {
             Some(cached) => cached,
             None => (letter.source.clone(), fetch(admin, &letter.source, letter.offset).await?),
         };
+        let (_, fetched) = self.cache.insert(cached);
         // A new topic with the same name has other records.
         let is_same_topic = letter.topic_id.is_none_or(|id| id == fetched.topic_id);
-        let payload = fetched.records.get(&letter.offset).filter(|_| is_same_topic).cloned();
-        self.cache = Some((part, fetched));
-        Ok(payload)
+        if is_same_topic && fetched.aborted.contains(&letter.offset) {
+            return Ok(Err("its transaction was aborted"));
+        }
+        let is_copied = |it: &Payload, copy: &Payload| it.key == copy.key && it.value == copy.value;
+        let original = fetched.records.get(&letter.offset).filter(|it| {
+            is_same_topic && letter.copy.as_ref().is_none_or(|copy| is_copied(it, copy))
+        });
+        let record = original.or(letter.copy.as_ref()).cloned();
+        Ok(record.ok_or("the record is deleted, and its dead letter has no copy"))
     }
 
     async fn commit(&mut self, records: Vec<NewRecord>, offsets: Offsets) -> Result<()> {
@@ -264,11 +277,13 @@ impl Run {
 struct Fetched {
     topic_id: Uuid,
     records: BTreeMap<Offset, Payload>,
+    /// The offsets of aborted records, which `records` lacks.
+    aborted: BTreeSet<Offset>,
     /// The offset to fetch next.
     next: Offset,
 }
 
-/// Some records from `from` on. There are none if that is outside the log.
+/// Some stable records from `from` on. There are none if that is outside the log.
 async fn fetch(admin: &mut Admin, part: &TopicPartition, from: Offset) -> Result<Fetched> {
     let metadata = admin.metadata(Some(&[part.topic.to_string()])).await?;
     let at = leader(&metadata, part)?;
@@ -281,6 +296,7 @@ async fn fetch(admin: &mut Admin, part: &TopicPartition, from: Offset) -> Result
     let request = FetchRequest {
         max_wait_ms: FETCH_WAIT_MS,
         min_bytes: 1,
+        isolation_level: 1,
         max_bytes: FETCH_BYTES,
         topics: vec![FetchTopic {
             topic: part.topic.to_string(),
@@ -294,7 +310,8 @@ async fn fetch(admin: &mut Admin, part: &TopicPartition, from: Offset) -> Result
     let mut all = response.responses.into_iter().flat_map(|topic| topic.partitions);
     let data = all.next().with_context(|| format!("{what}: the response is empty"))?;
     let topic_id = metadata.topics.first().map_or(Uuid::ZERO, |topic| topic.topic_id);
-    let mut fetched = Fetched { topic_id, records: BTreeMap::new(), next: from };
+    let mut fetched =
+        Fetched { topic_id, records: BTreeMap::new(), aborted: BTreeSet::new(), next: from };
     if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
         return Ok(fetched);
     }
@@ -302,22 +319,31 @@ async fn fetch(admin: &mut Admin, part: &TopicPartition, from: Offset) -> Result
     let bytes = data.records.and_then(|records| records.bytes()).unwrap_or_default();
     let (batches, _) = Batch::readable(&bytes);
     if batches.is_empty() && from < data.high_watermark {
-        bail!("{what}: the broker has returned no record; run the command again");
+        bail!("{what}: it may be in an open transaction; run the command again");
     }
     let mut plain_bytes = 0;
+    let mut aborts = data.aborted_transactions.unwrap_or_default();
     for batch in batches {
         if plain_bytes > TRANSACTION_BYTES {
             break;
         }
-        fetched.next = batch.header().next_offset();
-        if batch.header().is_control() {
+        let header = batch.header();
+        fetched.next = header.next_offset();
+        let has_begun = |txn: &AbortedTransaction| {
+            txn.producer_id == header.producer_id && txn.first_offset <= header.base_offset
+        };
+        if header.is_control() {
+            aborts.retain(|txn| !has_begun(txn));
             continue;
         }
+        let is_aborted = header.is_transactional() && aborts.iter().any(has_begun);
         let records =
             Records::of(&batch, PLAIN_BYTES_MAX).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         for record in records.map_err(|_| anyhow!("{what}: a batch cannot be decoded"))? {
-            plain_bytes += record.payload.value.as_ref().map_or(0, |value| value.len());
-            if record.offset >= from {
+            plain_bytes += record.payload.bytes_max();
+            if is_aborted {
+                fetched.aborted.insert(record.offset);
+            } else if record.offset >= from {
                 fetched.records.insert(record.offset, record.payload);
             }
         }

@@ -33,6 +33,8 @@ pub(super) struct ShareGroup {
     /// The records from the start offset on whose delivery is not complete, where the broker knows
     /// that.
     pub(super) lags: BTreeMap<TopicPartition, i64>,
+    /// Whether a partition is missing from `starts` because of an error.
+    pub(super) is_incomplete: bool,
 }
 
 /// `None` unless the coordinator describes a share group of this name.
@@ -71,7 +73,7 @@ pub(super) async fn find(
         }
     }
 
-    let (starts, lags) = start_offsets(admin, at, name).await?;
+    let (starts, lags, is_incomplete) = start_offsets(admin, at, name).await?;
     Ok(Some(ShareGroup {
         state: group.group_state,
         members: group.members.len(),
@@ -79,15 +81,17 @@ pub(super) async fn find(
         owners,
         starts,
         lags,
+        is_incomplete,
     }))
 }
 
-/// The start offset and, where the broker knows it, the lag of each partition of a share group.
+/// The start offset and, where the broker knows it, the lag of each partition of a share group,
+/// and whether a partition has an error.
 async fn start_offsets(
     admin: &mut Admin,
     at: &Address,
     name: &str,
-) -> Result<(Offsets, BTreeMap<TopicPartition, i64>)> {
+) -> Result<(Offsets, BTreeMap<TopicPartition, i64>, bool)> {
     let groups =
         vec![DescribeShareGroupOffsetsRequestGroup { group_id: name.to_owned(), topics: None }];
     let response = admin
@@ -95,6 +99,7 @@ async fn start_offsets(
         .await?;
     let mut starts = Offsets::new();
     let mut lags = BTreeMap::new();
+    let mut has_error = false;
     let what = format!("cannot fetch the offsets of `{name}`");
     for result in response.groups {
         accept(&what, result.error_code, result.error_message.as_deref())?;
@@ -108,13 +113,14 @@ async fn start_offsets(
                 accept(&format!("{what} in {part}"), it.error_code, it.error_message.as_deref())
             {
                 eprintln!("klamm: warning: {}", printable(&format!("{why:#}")));
+                has_error = true;
             } else if it.start_offset.0 >= 0 {
                 lags.extend((it.lag >= 0).then(|| (part.clone(), it.lag)));
                 starts.insert(part, it.start_offset);
             }
         }
     }
-    Ok((starts, lags))
+    Ok((starts, lags, has_error))
 }
 
 /// The group's records by outcome, summed over the brokers that count them.

@@ -53,17 +53,27 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
                 committed.extend((!is_aborted).then_some(record));
             }
         }
-        check_dead_letters(cluster, topic, &committed).await?;
+        check_dead_letters(cluster, topic, start, &committed).await?;
     }
     Ok(())
 }
 
-async fn check_dead_letters(cluster: &Cluster, topic: &'static str, records: &[Record]) -> Outcome {
+async fn check_dead_letters(
+    cluster: &Cluster,
+    topic: &'static str,
+    start: i64,
+    records: &[Record],
+) -> Outcome {
     let Some(knobs) = cluster.plan.dead_letters() else { return Ok(()) };
     let all = cluster.eventually(async || read_stable(cluster, dead_letters::TOPIC).await).await?;
     let all: Vec<Record> = all.into_iter().map(|(record, _)| record).collect();
     let letters: SortedMap<_, _> = dead_letters::of_topic(&all, topic)?.into_iter().collect();
     let shared = cluster.shared().borrow();
+    if let Some(offset) =
+        shared.share.rejected(topic).find(|it| *it < start && !letters.contains_key(it))
+    {
+        return Err(format!("a rejected record has no dead letter [offset {offset} of {topic}]"));
+    }
     for Record { offset, payload, .. } in records {
         let letter = letters.get(&offset.0);
         shared.share.check_dead_letter(topic, offset.0, letter.is_some())?;

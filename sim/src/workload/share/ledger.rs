@@ -16,6 +16,8 @@ struct History {
     /// Whether a member has sent these acknowledgements.
     is_accepted: bool,
     is_rejected: bool,
+    /// A leader has confirmed a reject while the member still held the lock.
+    needs_letter: bool,
     /// Compaction may have removed it from an earlier leader, although the last one still has it.
     is_removable: bool,
     /// When a broker confirmed that, and the highest leader epoch that it may have had.
@@ -96,6 +98,16 @@ impl Ledger {
             history.is_accepted |= *ack == Ack::Accept;
             history.is_rejected |= *ack == Ack::Reject;
         }
+    }
+
+    pub(super) fn on_rejected_in_time(&mut self, topic: &'static str, offset: i64) {
+        self.records.entry((topic, offset)).or_default().needs_letter = true;
+    }
+
+    /// The offsets that need a dead letter even if their records are deleted.
+    pub(crate) fn rejected(&self, topic: &'static str) -> impl Iterator<Item = i64> {
+        let own = self.records.range((topic, 0)..(topic, i64::MAX));
+        own.filter(|(_, it)| it.needs_letter && !it.is_accepted).map(|((_, offset), _)| *offset)
     }
 
     pub(super) fn on_confirmed(&mut self, topic: &'static str, moment: Moment, offsets: &[i64]) {

@@ -184,6 +184,11 @@ impl Consumer {
                 .iter()
                 .try_for_each(|lock| shared.borrow().share.check_lock(topic, lock, sent));
             report(shared, verdict);
+            if script.now() < sent.after(LOCK.mul_f64(0.9)) {
+                for (offset, _) in acks.iter().filter(|(_, ack)| *ack == Ack::Reject) {
+                    shared.borrow_mut().share.on_rejected_in_time(topic, *offset);
+                }
+            }
             self.locks = locks.into_iter().filter(|lock| sent < lock.until).collect();
         }
         self.is_assigned &= !rng.random_ratio(1, 20);

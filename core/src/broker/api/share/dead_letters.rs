@@ -12,7 +12,7 @@ use super::Components;
 use crate::broker::context::{
     Alert, CallOutcome, Calls, Context, Deadline, Operations, StoreOutcome, broker_peer,
 };
-use crate::broker::io::Lane;
+use crate::broker::io::{Lane, Peer};
 use crate::broker::replica::RemoteRead;
 use klamm_config::share::{copies_records, dead_letter_topic};
 use klamm_config::{keys, topic_keys};
@@ -35,8 +35,10 @@ use std::time::Duration;
 
 /// Attempts that read or produce at the same time.
 const RUNNING_MAX: usize = 16;
-/// An attempt reads and copies about this much, and at least one record.
-const COPY_BYTES: u32 = 256 << 10;
+/// An attempt loads about this much of the log, and at least one batch.
+const LOAD_BYTES: u32 = 256 << 10;
+/// It decodes and sends about this much, and at least one record.
+const COPY_BYTES: usize = 1 << 20;
 const PRODUCE_TIMEOUT_MS: i32 = 5000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
@@ -60,6 +62,7 @@ struct Attempt {
 struct Destination {
     topic: String,
     id: PartitionId,
+    leader: Peer,
     batch_bytes_max: usize,
 }
 
@@ -82,7 +85,9 @@ pub(super) struct DeadLetterWriter {
 impl DeadLetterWriter {
     /// Starts an attempt, unless the share partition has one.
     pub(super) fn write(&mut self, key: &ShareKey, records: Vec<FailedRecord>) {
-        if records.is_empty() || self.attempts.contains_key(key) {
+        // The records of an attempt that has ended are not archived yet.
+        let has_ended = self.ended.iter().any(|(other, _)| other == key);
+        if records.is_empty() || has_ended || self.attempts.contains_key(key) {
             return;
         }
         self.last_number += 1;
@@ -154,7 +159,7 @@ impl DeadLetterWriter {
             return Err("its high watermark has not reached the records".to_owned());
         }
         if from >= leader.log.start() {
-            let op = StoreOp::Load { log: leader.log.id(), from, until, max_bytes: COPY_BYTES };
+            let op = StoreOp::Load { log: leader.log.id(), from, until, max_bytes: LOAD_BYTES };
             self.reads.submit(with.cx, op, id.clone());
             return Ok(());
         }
@@ -211,14 +216,8 @@ impl DeadLetterWriter {
     ) -> Result<(), String> {
         let (key, _) = id;
         let (image, destination) = (with.image(), self.destination(with, key)?);
-        let peer = image
-            .partition(destination.id)
-            .and_then(|partition| broker_peer(with.cx, image, partition.leader?, Lane::DeadLetters))
-            .ok_or_else(|| {
-                format!("{}-{} has no leader", destination.topic, destination.id.index)
-            })?;
         let source = source_of(image, key).ok_or("its topic is deleted")?;
-        let bytes_max = destination.batch_bytes_max.min(COPY_BYTES as usize);
+        let bytes_max = destination.batch_bytes_max.min(COPY_BYTES);
         let mut batch = BatchBuilder::new(Compression::None, None);
         for record in &*self.records(id) {
             let letter = DeadLetter {
@@ -248,7 +247,7 @@ impl DeadLetterWriter {
                 destination.topic
             ));
         }
-        let request = destination.request(&batch);
+        let (peer, request) = (destination.leader.clone(), destination.request(&batch));
         self.calls.send(with.cx, peer, request, CALL_TIMEOUT, id.clone());
         Ok(())
     }
@@ -287,11 +286,13 @@ impl DeadLetterWriter {
             ));
         }
         let index = PartitionIndex(key.id.index.0 % found.partition_count().max(1));
-        Ok(Destination {
-            topic: topic.to_owned(),
-            id: PartitionId { topic: found.id, index },
-            batch_bytes_max: config.max_message_bytes as usize,
-        })
+        let id = PartitionId { topic: found.id, index };
+        let leader = image
+            .partition(id)
+            .and_then(|partition| broker_peer(with.cx, image, partition.leader?, Lane::DeadLetters))
+            .ok_or_else(|| format!("{topic}-{index} has no leader"))?;
+        let batch_bytes_max = config.max_message_bytes as usize;
+        Ok(Destination { topic: topic.to_owned(), id, leader, batch_bytes_max })
     }
 
     pub(super) fn awaits_call(&self, call: CallId) -> bool {
@@ -419,12 +420,12 @@ fn copy(
         };
         for record in Records::of(&batch, PLAIN_BYTES_MAX).map_err(unreadable)? {
             let record = record.map_err(unreadable)?;
-            bytes += record.payload.value.as_ref().map_or(0, |value| value.len());
+            bytes += record.payload.bytes_max();
             if wanted.binary_search_by_key(&record.offset, |it| it.offset).is_ok() {
                 copies.insert(record.offset, record.payload);
             }
         }
-        if bytes >= COPY_BYTES as usize {
+        if bytes >= COPY_BYTES {
             break;
         }
     }
