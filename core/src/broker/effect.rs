@@ -155,7 +155,7 @@ impl Effect {
 pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
     match lane {
         Lane::Quorum | Lane::Metadata => true,
-        Lane::Replica => false,
+        Lane::Replica | Lane::DeadLetters => false,
         // Brokers get the requests of transactions, share groups and cleaners, and the
         // controller's probes.
         Lane::Control | Lane::Forward => {
