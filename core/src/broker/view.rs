@@ -192,14 +192,23 @@ impl<'a> View<'a> {
         replicas
             .storage()
             .dirs()
-            .map(|dir| {
-                (
-                    cx.dir(dir).path.clone(),
-                    dir_health.report_of(dir).condition,
-                    dir_health.report_of(dir).wait,
-                )
+            .map(|dir| (dir, dir_health.report_of(dir)))
+            // An offline directory is never shown as healthy.
+            .filter(|(dir, report)| {
+                replicas.storage().is_online(*dir) || report.condition != DirCondition::Healthy
             })
+            .map(|(dir, report)| (cx.dir(dir).path.clone(), report.condition, report.wait))
             .collect()
+    }
+
+    /// The path of each offline log directory, and the reason.
+    #[must_use]
+    pub fn offline_dirs(&self) -> Vec<(String, String)> {
+        let Broker { cx, replicas, .. } = self.broker;
+        let offline = replicas.storage().dirs().filter_map(|dir| {
+            Some((cx.dir(dir).path.clone(), replicas.storage().offline_reason(dir)?.to_owned()))
+        });
+        offline.collect()
     }
 
     /// Whether a log directory is full or stalled.

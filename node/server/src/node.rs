@@ -94,6 +94,7 @@ pub enum Stopped {
 #[derive(Debug)]
 pub struct Node {
     addresses: Vec<String>,
+    offline_dirs: Vec<(String, String)>,
     viewer: Viewer,
     stop: watch::Sender<bool>,
     ended: oneshot::Receiver<Stopped>,
@@ -193,6 +194,7 @@ impl Node {
         let remedy = metadata_remedy(config, &world.cluster, broker_config.quorum.dir);
         let journals = journals(config, &store);
         let broker = new_broker(broker_config, world.seed, recovered);
+        let offline_dirs = broker.view().offline_dirs();
         let dynamic = DynamicSecurity::start(config, &security);
 
         let (events, from_conns) = mpsc::channel(EVENTS_MAX);
@@ -228,13 +230,19 @@ impl Node {
             let halt = driver.run(inbox).await;
             drop(end.send(Box::pin(shutdown.run(halt, driver)).await));
         });
-        Ok(Self { addresses, viewer, stop, ended, last: None })
+        Ok(Self { addresses, offline_dirs, viewer, stop, ended, last: None })
     }
 
     /// Where it listens: for clients first, then for the quorum.
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         &self.addresses
+    }
+
+    /// The path of each log directory that was offline from the start, and the reason.
+    #[must_use]
+    pub fn offline_dirs(&self) -> &[(String, String)] {
+        &self.offline_dirs
     }
 
     /// A handle for monitoring.

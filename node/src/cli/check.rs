@@ -106,6 +106,7 @@ impl Report {
         let inspection = Inspection::of(&config.log_dirs);
         let mut report =
             Self { ignored: warnings, refused: inspection.refusals(), ..Self::default() };
+        report.refused.extend(inspection.corrupt_files());
         report.lacks_authorizer =
             config.given.get(AUTHORIZER).is_none_or(|class| class.trim().is_empty());
         if report.lacks_authorizer && inspection.image().has_acls() {

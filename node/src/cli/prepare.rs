@@ -13,7 +13,7 @@ use klamm_server::bootstrap::identity::{self, Found};
 use klamm_server::bootstrap::preflight;
 use klamm_server::security::Security;
 use klamm_server::{Node, Stopped, remote};
-use klamm_store::{CLEAN_FILE, Identity, takeover};
+use klamm_store::{CLEAN_FILE, Identity, OpenError, lock_dir, takeover};
 use klamm_sys::fs::{AnyFs, Disk};
 use std::path::{Path, PathBuf};
 
@@ -86,12 +86,21 @@ async fn recover(config: &Config, is_downgrade: bool) -> Result<()> {
     else {
         bail!("{} is not formatted; check `log.dirs`", config.log_dirs[0].display());
     };
+    for (path, disk) in &disks {
+        if let Err(why @ OpenError::Locked) = lock_dir(&AnyFs::new(disk.clone())).await {
+            bail!("cannot prepare {}: {why}; stop the node first", path.display());
+        }
+    }
     let security = Security::load(config)?;
     let mut node =
         Node::start(config, security, remote::open(config)?, world(cluster, &disks, 1)).await?;
     node.stop();
     if let Stopped::Failed(why) = node.stopped().await {
         bail!(why);
+    }
+    // Such a directory was not recovered, but may have the mark of an earlier clean shutdown.
+    if let Some((path, why)) = node.offline_dirs().first() {
+        bail!("cannot prepare {path}: {why}");
     }
     if let Some(dir) = config.log_dirs.iter().find(|dir| !dir.join(CLEAN_FILE).is_file()) {
         bail!("{} could not be recovered; check its disk, and run `klamm repair`", dir.display());

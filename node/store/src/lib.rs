@@ -56,7 +56,7 @@ pub use format::names::{CLEAN_FILE, KAFKA_CLEAN_FILE, OLD_BOUNDS_FILE, VERSION_F
 pub use format::ownership::{is_volume_entry, obstacles_to_format, undo_interrupted_format};
 pub use format::properties::{Identity, MetaProperties};
 pub use format::replace::replace;
-pub use format::state_file::with_header;
+pub use format::state_file::{ESSENTIAL_FILES, is_corrupt, with_header};
 pub use format::version::{FORMAT_VERSION, newer_format};
 pub use journal::{JOURNAL_FILES, JournalCounters};
 pub use open::{OpenError, format, lock_dir, properties, put_checkpoint};

@@ -275,6 +275,28 @@ fn a_newer_format_version_is_refused_by_name_and_nothing_is_changed() {
 }
 
 #[test]
+fn a_second_directory_that_does_not_open_is_not_prepared_for_kafka() {
+    let site = Site::new("prepare-offline", format!("{PLAIN}log.dirs=a,b\n"));
+    site.format().unwrap();
+    let mut node = site.serve();
+    node.line_after("this broker is unfenced");
+    let error = site.run(&mut site.command("prepare-for-kafka")).unwrap_err();
+    assert!(error.contains("stop the node first"), "{error}");
+    node.signal(Signal::TERM);
+    assert!(node.wait().success());
+
+    let version = std::fs::read_to_string(site.path("b/format-version")).unwrap();
+    site.write("b/format-version", version + "x");
+    let before = contents(&site.path("b"));
+    for command in ["check", "prepare-for-kafka"] {
+        let error = site.run(&mut site.command(command)).expect_err(command);
+        assert!(error.contains("format-version does not match its checksum"), "{error}");
+        assert_eq!(contents(&site.path("b")), before, "{command}");
+        assert!(site.path("a/format-version").exists());
+    }
+}
+
+#[test]
 fn what_a_start_does_not_replay_is_no_obstacle() {
     let bootstrap = || snapshot(&[feature("future.version", 1)]);
     let formatted_by_kafka =

@@ -142,6 +142,15 @@ fn original_checksum(path: &str, file: &[u8]) -> Option<Bytes> {
     Some(if differing <= 1 { actual.into() } else { Bytes::copy_from_slice(stated) })
 }
 
+/// The files in the root of a directory that keep it from opening if they are corrupt.
+pub const ESSENTIAL_FILES: [&str; 2] = [VERSION_FILE, STALE_LOGS_FILE];
+
+/// Whether a state file has a header, and does not match it.
+#[must_use]
+pub fn is_corrupt(path: &str, file: &[u8]) -> bool {
+    has_header(path, file) && decode(path, file).is_none()
+}
+
 /// Reads and [loads](load) a state file; `None` if it is absent.
 pub(crate) async fn read(fs: &AnyFs, path: &str) -> io::Result<Option<Bytes>> {
     read_small(fs, path).await?.map_or(Ok(None), |file| load(path, &file))

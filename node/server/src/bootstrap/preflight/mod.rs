@@ -17,8 +17,8 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::Offset;
 use klamm_store::takeover::{CLEANER_FILE, kafka_shutdown_epoch};
 use klamm_store::{
-    BOUNDS_FILE, KAFKA_CLEAN_FILE, MetaProperties, OLD_BOUNDS_FILE, VERSION_FILE, newer_format,
-    synced_ends,
+    BOUNDS_FILE, ESSENTIAL_FILES, KAFKA_CLEAN_FILE, MetaProperties, OLD_BOUNDS_FILE, VERSION_FILE,
+    is_corrupt, newer_format, synced_ends,
 };
 use metadata::Metadata;
 pub use partitions::Partitions;
@@ -128,6 +128,16 @@ impl Inspection {
             );
         }
         found
+    }
+
+    /// The corrupt files that would keep a directory from opening, one line each.
+    #[must_use]
+    pub fn corrupt_files(&self) -> Vec<String> {
+        let all =
+            self.dirs.iter().flat_map(|dir| ESSENTIAL_FILES.map(|name| (dir.join(name), name)));
+        all.filter(|(path, name)| fs::read(path).is_ok_and(|file| is_corrupt(name, &file)))
+            .map(|(path, _)| format!("{} does not match its checksum", path.display()))
+            .collect()
     }
 
     /// The directories of Kafka's last registration that are not among these. Their replicas would
