@@ -206,7 +206,7 @@ fn a_record_waits_for_a_topic_that_cannot_be_written() {
         let mut queue = Queue::with_topic(&[(ENABLE, "true")]);
         assert_eq!(queue.configure(TOPIC, "dlq.g", key, wrong), E::NONE);
         assert_eq!(queue.fetch(&[]), [0, 1, 2]);
-        assert_eq!(queue.fetch(&[(0, REJECT), (1, ACCEPT), (2, ACCEPT)]), []);
+        assert!(queue.fetch(&[(0, REJECT), (1, ACCEPT), (2, ACCEPT)]).is_empty());
         queue.wait(60);
         assert_eq!((queue.gauges().archiving, queue.alerts()), (1, vec![Alert::DeadLetters]));
         assert!(queue.has_logged(reason), "{:?}", queue.bench.notes);
@@ -246,7 +246,7 @@ fn a_dead_letter_is_written_after_a_crash_and_the_deletion_of_its_record() {
             queue.bench.ask(2, DeleteRecordsRequest { topics, timeout_ms: 1000 });
         }
         assert_eq!(queue.configure(TOPIC, "dlq.g", ENABLE, "true"), E::NONE);
-        assert_eq!(queue.fetch(&[]), []);
+        assert!(queue.fetch(&[]).is_empty());
         assert_eq!(queue.letters(), [(1, !deletes)]);
         assert_eq!(queue.bench.produce("t", 0, 1), E::NONE);
         assert_eq!(queue.fetch(&[]), [3]);

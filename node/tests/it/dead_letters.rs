@@ -8,7 +8,6 @@ use klamm_protocol::wire::api::share_fetch::{
 };
 use serde_json::{Value, json};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 const REJECT: i8 = 3;
 
@@ -62,8 +61,8 @@ impl Node {
     async fn reject(&self, count: usize) {
         let mut admin = Admin::new(vec![self.address.parse().expect("an address")]);
         let metadata = admin.metadata(Some(&["jobs".to_owned()])).await.expect("metadata");
-        let (mut acks, started) = (Vec::new(), Instant::now());
-        for share_session_epoch in 0.. {
+        let mut acks = Vec::new();
+        for share_session_epoch in 0..600 {
             let partitions = vec![FetchPartition {
                 partition_index: PartitionIndex(0),
                 acknowledgement_batches: std::mem::take(&mut acks),
@@ -89,8 +88,8 @@ impl Node {
             if self.counts()["archived"] == count {
                 return;
             }
-            assert!(started.elapsed() < Duration::from_secs(60), "{}", self.counts());
         }
+        panic!("the records are not archived: {}", self.counts());
     }
 
     /// The key, value and headers of the records of `jobs`.

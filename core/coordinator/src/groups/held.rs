@@ -60,6 +60,7 @@ pub enum Body {
 
 /// What waits for a group's records to be committed.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all waiters are responses")]
 pub enum Waiter {
     Response(Token, Body),
     /// The operation of a share group, whose intent is in these records.

@@ -12,9 +12,10 @@ use crate::cli::output::{outln, printable};
 use crate::cli::produce::seed;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
+use klamm_client::GroupOffsets;
 use klamm_client::io::Common;
 use klamm_client::producer::transactional::{
-    self, Command, Event, GroupOffsets, TransactionError, TransactionalProducer,
+    self, Command, Event, TransactionError, TransactionalProducer,
 };
 use klamm_client::producer::{self, NewRecord, Token};
 use klamm_config::group_keys::ERRORS_DEADLETTERQUEUE_TOPIC_NAME;

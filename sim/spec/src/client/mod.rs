@@ -84,6 +84,7 @@ pub(crate) struct Exchange {
     pub response: Result<Response, String>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "each pending reply is received in place")]
 enum Reply<'a> {
     Pending(LocalFuture<'a, Result<Response, String>>),
     Received(Now, Result<Response, String>),
