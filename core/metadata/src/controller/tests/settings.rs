@@ -121,7 +121,7 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
         (&topic, ("max.compaction.lag.ms", "2"), ("retention.ms", "1000")),
         (
             &group,
-            ("consumer.assignor.offload.enable", "true"),
+            ("consumer.future.key", "true"),
             ("consumer.session.timeout.ms", "50000"),
         ),
         (&group, ("consumer.session.timeout.ms", "2"), ("share.isolation.level", "read_committed")),
