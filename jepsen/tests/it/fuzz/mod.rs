@@ -113,6 +113,9 @@ fn requests() {
 #[test]
 fn responses() {
     let with_api = |(api, version, frame): (ApiKey, i16, Vec<u8>)| {
+        // A broker that lacks a version of ApiVersions returns UNSUPPORTED_VERSION in version 0.
+        let version =
+            if api == ApiKey::ApiVersions && frame[4..6] == [0, 35] { 0 } else { version };
         [&[api.number().to_be_bytes()[1], version.to_be_bytes()[1]][..], &frame].concat()
     };
     fuzz("responses", 20_000, captured("response").into_iter().map(with_api).collect(), |input| {

@@ -119,11 +119,7 @@ fn a_stored_config_does_not_block_an_unrelated_change() {
         ),
         (&topic, ("segment.bytes", "14"), ("retention.ms", "1000")),
         (&topic, ("max.compaction.lag.ms", "2"), ("retention.ms", "1000")),
-        (
-            &group,
-            ("consumer.future.key", "true"),
-            ("consumer.session.timeout.ms", "50000"),
-        ),
+        (&group, ("consumer.future.key", "true"), ("consumer.session.timeout.ms", "50000")),
         (&group, ("consumer.session.timeout.ms", "2"), ("share.isolation.level", "read_committed")),
         (&group, ("share.delivery.count.limit", "24"), ("share.record.lock.duration.ms", "20000")),
         (&metrics, ("future.key", "2"), ("interval.ms", "1000")),
