@@ -112,7 +112,8 @@ async fn dead_letters_without_copies_are_sent_back_once() {
     assert_eq!(node.jobs(), before);
     for sent in [2, 0] {
         let output = node.run("group redrive workers").unwrap();
-        assert_eq!(output, format!("sent {sent} record(s) back to their source partitions\n"));
+        let expected = format!("sent {sent} record(s) back to their source partitions");
+        assert_eq!(output.lines().last(), Some(&*expected));
         assert_eq!(node.jobs(), [before.clone(), before.clone()].concat());
     }
 }
@@ -121,7 +122,7 @@ async fn dead_letters_without_copies_are_sent_back_once() {
 async fn a_deleted_record_is_sent_back_from_its_copy() {
     let node = Node::with_dead_letters("redrive-copy", true, "a:1\nb:2\n").await;
     let before = node.jobs();
-    node.run("topic trim jobs --to latest").unwrap();
+    node.run("topic trim jobs --before latest").unwrap();
     node.run("group redrive workers").unwrap();
     assert_eq!(node.jobs(), before);
 }

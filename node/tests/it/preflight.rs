@@ -297,13 +297,21 @@ fn a_second_directory_that_does_not_open_is_not_prepared_for_kafka() {
 }
 
 #[test]
+fn a_new_cluster_refuses_a_feature_that_it_was_formatted_with_and_cannot_serve() {
+    for (name, expected) in [
+        ("group.version", "this broker is unfenced"),
+        ("future.version", "cannot set future.version"),
+    ] {
+        let bootstrap = || snapshot(&[feature("metadata.version", 30), feature(name, 1)]);
+        let site = formatted_with(name, vec![("bootstrap.checkpoint", bootstrap())]);
+        site.write(&format!("data/__cluster_metadata-0/{FIRST_CHECKPOINT}"), bootstrap());
+        site.serve().line_after(expected);
+    }
+}
+
+#[test]
 fn what_a_start_does_not_replay_is_no_obstacle() {
     let bootstrap = || snapshot(&[feature("future.version", 1)]);
-    let formatted_by_kafka =
-        formatted_with("not-replayed", vec![("bootstrap.checkpoint", bootstrap())]);
-    formatted_by_kafka.write(&format!("data/__cluster_metadata-0/{FIRST_CHECKPOINT}"), bootstrap());
-    formatted_by_kafka.serve().line_after("this broker is unfenced");
-
     let disabled = segment(&[begin_transaction(), UNKNOWN, feature("future.version", 0)]);
     let site =
         formatted_with("not-replayed-2", vec![(SNAPSHOT_AT_2, bootstrap()), (SEGMENT, disabled)]);
