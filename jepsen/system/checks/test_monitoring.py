@@ -22,8 +22,8 @@ RULES = DEPLOY / "prometheus"
 TOOLS = CACHE / "prometheus/usr/bin"
 PROMETHEUS = 99
 SELECTOR = re.compile(r"\w+\{[^}]*\}")
-# Function calls, label lists, ranges and operators. Any other word is a metric without a job label.
-SYNTAX = re.compile(r"\b(?:sum|min|max) by \([^)]*\)|\w+\(|\[\w+\]|\b(?:and|or|unless)\b")
+# Function calls, label lists, ranges, offsets and operators. Any other word is a metric without a job label.
+SYNTAX = re.compile(r"\b(?:sum|min|max) by \([^)]*\)|\w+\(|\[\w+\]|\boffset \w+|\b(?:and|or|unless)\b")
 OUTAGE_ALERTS = {"KlammNodeDown", "KlammUnderReplicated", "KlammUnderMinIsr"}
 
 
@@ -96,12 +96,15 @@ def test_monitoring(new_cluster, klamm, folder, port, stack):
     cluster = new_cluster(settings, listeners=(PLAINTEXT, Listener("SSL", "SSL", 20), CONTROLLER), http=True)
     cluster.start_brokers()
     bootstrap = ("-b", cluster.bootstrap)
-    # The state behind metrics that are otherwise absent: a group with lag and deleted records, one without commits, an open transaction.
+    # The state behind metrics that are otherwise absent: a group with lag and deleted records, a share group, a group without
+    # commits, and an open transaction.
     cluster.create("numbers", [(1, 2, 3)])
     cluster.create("strict", [(1, 2, 3)], {"min.insync.replicas": 3})
     produce(klamm, cluster.bootstrap, lines(0, 100))
     run(klamm, "consume", "numbers", "--group", "readers", "--from-beginning", "--count", "10", *bootstrap)
     run(klamm, "topic", "trim", "numbers", "--before", "20", *bootstrap)
+    run(klamm, "group", "reset", "workers", "numbers", "--to", "20", "--share", *bootstrap)
+    run(klamm, "consume", "numbers", "--group", "workers", "--protocol", "share", "--count", "1", *bootstrap)
     uncommitted = ["kcat", "-b", cluster.bootstrap, "-X", "enable.auto.offset.store=false", "-X", "enable.auto.commit=false"]
     stack.enter_context(background([*uncommitted, "-G", "uncommitted", "numbers"], folder / "uncommitted.log"))
     producer = stack.enter_context(background([klamm, "produce", "strict", "--transactional-id", "open", *bootstrap], folder / "open.log"))
