@@ -297,6 +297,8 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
         M::DivergedForEver => Profile::Unclean,
+        M::ShareArchivesUnwritten | M::ShareLoadForgetsArchiving => Profile::DeadLetters,
+        M::StreamsStaticMemberRemoved => Profile::Streams,
         M::RemoteBytesCountedTwice
         | M::FailedUploadsCount
         | M::ObjectsDeletedEarly

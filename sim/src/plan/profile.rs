@@ -75,6 +75,10 @@ pub(crate) enum Profile {
     TieredRetention,
     /// Read errors while another node loses a disk or its page cache.
     Unreadable,
+    /// A share group with dead letters, whose topic cannot be written at times.
+    DeadLetters,
+    /// A streams group with static members.
+    Streams,
 }
 
 impl Profile {
@@ -112,6 +116,11 @@ impl Profile {
             Self::Groups if plan.groups.is_empty() => return 0,
             Self::Groups => plan.groups.iter().map(|group| group.members as usize).sum(),
             Self::Consumers => consumer_protocol_members(plan),
+            Self::DeadLetters => plan.dead_letters().map_or(0, |knobs| {
+                doubled_by(&[knobs.has_mistakes, knobs.has_mistakes, plan.is_light])
+            }),
+            Self::Streams if !plan.has_streams_group() || !plan.has_static_streams_members => 0,
+            Self::Streams => doubled_by(&[plan.is_light]),
             // Heavy traffic makes these runs very slow.
             Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::Snapshots
                 if !plan.is_light =>
@@ -217,7 +226,7 @@ impl Profile {
             | Self::Timeouts
             | Self::Deletions
             | Self::Outages => false,
-            Self::Tiering | Self::TieredRetention => false,
+            Self::Tiering | Self::TieredRetention | Self::DeadLetters | Self::Streams => false,
             Self::Rot => matches!(fault, F::Rot { misreads: 0, .. }),
             Self::PageCache => {
                 matches!(fault, F::Kill { .. } | F::KillMany { .. } | F::Ambush { .. })
