@@ -92,9 +92,9 @@ def check_files(cluster: Cluster) -> None:
     entry = rf"version: 0 producerId: {producer_id} firstOffset: (\d+) lastOffset: (\d+) lastStableOffset: (\d+)"
     expect("aborted transactions", re.findall(entry, dump(f"{topic}-0/*.txnindex")), [("0", "1", "2"), ("4", "5", "6")])
     state = dump(f"{STATE_TOPIC}-*/*.log", "--transaction-log-decoder")
-    statuses = re.findall(rf'"transactionalId":"{topic}".*"producerId":{producer_id},.*"transactionStatus":(\d)', state)
-    # Empty is 0 and Ongoing 1. PrepareCommit and CompleteCommit are 2 and 4, PrepareAbort and CompleteAbort 3 and 5.
-    expect(f"statuses in {STATE_TOPIC}", " ".join(statuses), "0 1 3 5 1 2 4 1 3 5")
+    statuses = re.findall(rf'"transactionalId":"{topic}".*"producerId":{producer_id},.*"transactionStatus":"(\w+)"', state)
+    abort, commit = (["Ongoing", f"Prepare{end}", f"Complete{end}"] for end in ("Abort", "Commit"))
+    expect(f"statuses in {STATE_TOPIC}", statuses, ["Empty", *abort, *commit, *abort])
     expect_line("__consumer_offsets", dump("__consumer_offsets-*/*.log", "--offsets-decoder"), "endTxnMarker: COMMIT")
     print(f"kafka-dump-log: reads the markers, the transaction indexes and {STATE_TOPIC}", flush=True)
 
