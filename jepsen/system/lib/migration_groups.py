@@ -18,8 +18,7 @@ from transactions import PARTITIONS
 SHARE_GROUP = "share"
 # The first release that enables both by default.
 FIRST_KAFKA_VERSION = (4, 2)
-# About one record per second, which a small machine can afford beside the other clients.
-REJECT_EVERY = 500
+REJECT_EVERY = 20
 
 
 class ShareReader(threading.Thread):
