@@ -1,5 +1,6 @@
 //! Runs the aliases `cargo sim` and `cargo sim-test`, which have their own flags and target folder.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 /// Cargo with the environment that it would have in a shell.
@@ -30,4 +31,23 @@ pub(crate) fn cargo(alias: &str) -> Command {
 fn the_optimized_tests_pass() {
     let status = cargo("sim-test").status().expect("cargo starts");
     assert!(status.success(), "`cargo sim-test` failed: see its output above");
+}
+
+/// A test dependency that adds a feature to another crate would make `cargo sim-test` optimize all
+/// crates above that one a second time.
+#[test]
+fn the_optimized_tests_share_the_build_of_the_simulator() {
+    let crates = |edges: &str| -> BTreeSet<String> {
+        let output = cargo("tree")
+            .args(["--config", "build.rustflags=['--cfg','madsim']", "-p", "klamm-sim"])
+            .args(["--features", "sim", "--prefix", "none", "--format", "{p} {f}", "-e", edges])
+            .output()
+            .expect("cargo starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let text = String::from_utf8_lossy(&output.stdout);
+        text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let (simulator, tests) = (crates("normal,build"), crates("normal,build,dev"));
+    assert!(!simulator.is_empty());
+    assert_eq!(Vec::from_iter(simulator.difference(&tests)), Vec::<&String>::new());
 }
