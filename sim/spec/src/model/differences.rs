@@ -127,4 +127,7 @@ pub(crate) enum KafkaDefect {
     /// The first JoinGroup of a classic group can complete before the group's record is committed,
     /// and reads show only committed groups.
     NewGroupInvisible,
+    /// Two maps with different orders resolve a tie between assignors. If they disagree, each
+    /// heartbeat begins a group epoch.
+    TiedAssignorsBeginEpochs,
 }

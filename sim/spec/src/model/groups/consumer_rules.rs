@@ -9,7 +9,7 @@ use super::consumer::{ConsumerGroup, JOIN, LEAVE, Member, Partitions, STATIC_LEA
 use super::{Unspecified, client_host, most_voted};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
-use crate::model::differences::Difference;
+use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rule, Verdict, check, entry, message, one_of, order_like, require};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
@@ -194,10 +194,9 @@ fn heartbeat(
         has_resubscribed || (is_new && model.differs(Difference::EveryJoinBeginsEpoch));
     let preferred = preferred_assignors(model, group);
     let has_new_assignor = preferred != assignors;
-    model.groups.exclude_if(
-        !has_changed && has_new_assignor && preferred.len().max(assignors.len()) > 1,
-        Unspecified::TiedAssignors,
-    );
+    let is_tied = preferred.len().max(assignors.len()) > 1;
+    let may_switch = has_new_assignor || model.tolerates(KafkaDefect::TiedAssignorsBeginEpochs);
+    model.groups.exclude_if(!has_changed && is_tied && may_switch, Unspecified::TiedAssignors);
     let has_changed = has_changed || has_new_assignor;
     model.groups.exclude_if(
         is_new && !has_changed && group.assignment_epoch < group.epoch,
