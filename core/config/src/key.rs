@@ -167,7 +167,7 @@ pub struct Key {
     pub unit: Unit,
     /// The broker keys that apply if a topic or group sets no value, in order of precedence.
     pub inherits: &'static [&'static Key],
-    /// Whether a topic or group key is hidden from listings unless it is set.
+    /// Whether it is hidden from listings unless it is set.
     pub is_internal: bool,
 }
 

@@ -201,7 +201,7 @@ table! {
     GROUP_SHARE_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1),
     /// The changelog lag up to which a member of a streams group counts a warm-up task as caught
     /// up. It is sent to the members.
-    GROUP_STREAMS_ACCEPTABLE_RECOVERY_LAG: Long = 10_000; valid AtLeast(0),
+    GROUP_STREAMS_ACCEPTABLE_RECOVERY_LAG: Long = 10_000; valid AtLeast(0); is_internal true,
     GROUP_STREAMS_ASSIGNMENT_INTERVAL_MS: String = "1000"; class Ignored; is_dynamic true,
     GROUP_STREAMS_ASSIGNOR_OFFLOAD_ENABLE: String = "true"; class Ignored; is_dynamic true,
     /// The task assignors for streams groups.
@@ -221,14 +221,14 @@ table! {
     /// The largest `streams.num.standby.replicas` that a group can set.
     GROUP_STREAMS_MAX_STANDBY_REPLICAS: Int = 2; valid AtLeast(0),
     /// The largest `streams.num.warmup.replicas` that a group can set.
-    GROUP_STREAMS_MAX_WARMUP_REPLICAS: Int = 20; valid AtLeast(0),
+    GROUP_STREAMS_MAX_WARMUP_REPLICAS: Int = 20; valid AtLeast(0); is_internal true,
     GROUP_STREAMS_MIN_ASSIGNMENT_INTERVAL_MS: String = "0"; class Ignored,
     /// The smallest `streams.heartbeat.interval.ms` that a group can set.
     GROUP_STREAMS_MIN_HEARTBEAT_INTERVAL_MS: Int = 5000; valid AtLeast(1),
     /// The smallest `streams.session.timeout.ms` that a group can set.
     GROUP_STREAMS_MIN_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1),
     /// The smallest `streams.task.offset.interval.ms` that a group can set.
-    GROUP_STREAMS_MIN_TASK_OFFSET_INTERVAL_MS: Int = 15_000; valid AtLeast(1),
+    GROUP_STREAMS_MIN_TASK_OFFSET_INTERVAL_MS: Int = 15_000; valid AtLeast(1); is_internal true,
     /// The number of standby tasks for each stateful task of a streams group.
     GROUP_STREAMS_NUM_STANDBY_REPLICAS: Int = 0; valid AtLeast(0),
     GROUP_STREAMS_NUM_WARMUP_REPLICAS: String = "2"; class Ignored,
@@ -239,7 +239,7 @@ table! {
     /// group.
     GROUP_STREAMS_SESSION_TIMEOUT_MS: Int = 45_000; valid AtLeast(1),
     /// How often the members of a streams group report the changelog offsets of their tasks.
-    GROUP_STREAMS_TASK_OFFSET_INTERVAL_MS: Int = 60_000; valid AtLeast(1),
+    GROUP_STREAMS_TASK_OFFSET_INTERVAL_MS: Int = 60_000; valid AtLeast(1); is_internal true,
     GROUP_STREAMS_TOPOLOGY_DESCRIPTION_PLUGIN_CLASS: String; class Ignored,
     /// Users with full access to the HTTP port, as `name:password,...`. If it is set, only health
     /// checks need no login.
@@ -461,7 +461,7 @@ table! {
     /// The roles of this node: `broker`, `controller`, or both.
     PROCESS_ROLES: List; valid Words(&["broker", "controller"]),
     /// How often to check for expired producer ids.
-    PRODUCER_ID_EXPIRATION_CHECK_INTERVAL_MS: Int = 600_000; valid AtLeast(1),
+    PRODUCER_ID_EXPIRATION_CHECK_INTERVAL_MS: Int = 600_000; valid AtLeast(1); is_internal true,
     /// How long the state of an idle producer id is retained.
     PRODUCER_ID_EXPIRATION_MS: Int = 86_400_000; valid AtLeast(1); is_dynamic true,
     /// The maximum number of producer ids on this broker, each counted once per replica that it has
@@ -501,9 +501,9 @@ table! {
     /// topics. The bucket is identified as often, but every 1 to 10 s.
     REMOTE_LOG_MANAGER_TASK_INTERVAL_MS: Long = 30_000; valid AtLeast(1),
     /// The longest pause after a failed request to the bucket.
-    REMOTE_LOG_MANAGER_TASK_RETRY_BACKOFF_MAX_MS: Long = 30_000; valid AtLeast(1),
+    REMOTE_LOG_MANAGER_TASK_RETRY_BACKOFF_MAX_MS: Long = 30_000; valid AtLeast(1); is_internal true,
     /// The first pause after a failed request to the bucket. It doubles with each failure.
-    REMOTE_LOG_MANAGER_TASK_RETRY_BACKOFF_MS: Long = 500; valid AtLeast(1),
+    REMOTE_LOG_MANAGER_TASK_RETRY_BACKOFF_MS: Long = 500; valid AtLeast(1); is_internal true,
     REMOTE_LOG_MANAGER_TASK_RETRY_JITTER: String = "0.2"; class Ignored,
     REMOTE_LOG_MANAGER_THREAD_POOL_SIZE: String = "2"; class Ignored,
     REMOTE_LOG_METADATA_CUSTOM_METADATA_MAX_BYTES: String = "128"; class Ignored,
@@ -655,7 +655,8 @@ table! {
     /// The number of partitions with which `__share_group_state` is created.
     SHARE_COORDINATOR_STATE_TOPIC_NUM_PARTITIONS: Int = 50; valid AtLeast(1),
     /// How often a share coordinator replaces its records with snapshots.
-    SHARE_COORDINATOR_STATE_TOPIC_PRUNE_INTERVAL_MS: Int = 300_000; valid AtLeast(1),
+    SHARE_COORDINATOR_STATE_TOPIC_PRUNE_INTERVAL_MS: Int = 300_000; valid AtLeast(1);
+        is_internal true,
     /// The replication factor of `__share_group_state`. If unset, it is limited to the number of
     /// brokers.
     SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: Short = 3; valid AtLeast(1),
@@ -756,7 +757,7 @@ table! {
     /// records.
     UNCLEAN_LEADER_ELECTION_ENABLE: Boolean = false; is_dynamic true,
     /// How often the controller checks for leaderless partitions that allow an unclean election.
-    UNCLEAN_LEADER_ELECTION_INTERVAL_MS: Long = 300_000,
+    UNCLEAN_LEADER_ELECTION_INTERVAL_MS: Long = 300_000; is_internal true,
     UNSTABLE_API_VERSIONS_ENABLE: String = "false"; class Ignored,
     UNSTABLE_FEATURE_VERSIONS_ENABLE: String = "false"; class Ignored,
 }

@@ -251,7 +251,10 @@ impl Configs<'_> {
             }
             Ok(_) => {}
         }
-        let used = known::keys().map(|key| self.describe_broker_key(key));
+        let is_set =
+            |key: &Key| self.layers().each().into_iter().any(|(_, it)| it.contains_key(key.name));
+        let shown = known::keys().filter(|key| !key.is_internal || is_set(key));
+        let used = shown.map(|key| self.describe_broker_key(key));
         // Keys that are set but unused by klamm are listed too, because the operator configured
         // them.
         let mut unused = SortedMap::new();
