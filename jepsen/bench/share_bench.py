@@ -2,6 +2,7 @@
 
 1 and 32 consumers accept a backlog of 100-byte records in one partition with replication factor 3, in as many new groups as the time
 allows. They send the requests of the Java consumer, but do not decode records or send heartbeats. Only confirmed acknowledgements count.
+In two more cases, one consumer rejects 1% or all of the records, and each of those must get a dead letter with a copy.
 The clusters run one after the other, and Kafka is warmed up first. Each figure is the median of the rounds, and broker CPU is that of all
 three nodes. Finally, the script measures the memory and CPU use of many idle share partitions on one klamm node.
 """
@@ -17,16 +18,25 @@ import time
 import uuid
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import NamedTuple
 
+import dead_letters
 import harness
 from cluster import Cluster
 from compare_builds import cpu_seconds
-from harness import KAFKA, Body, CheckError, accepted, retry
+from harness import KAFKA, Body, CheckError, accepted, require, retry
 from records import batch
 from takeover_clients import ACCEPT, topic_id
 from transaction_bench import TOPIC, Figures, ask_all
 
-CONSUMERS = (1, 32)
+
+class Case(NamedTuple):
+    consumers: int
+    # Each record whose offset is a multiple of this is rejected. 0 rejects none.
+    reject_every: int = 0
+
+
+CASES = (Case(1), Case(32), Case(1, reject_every=100), Case(1, reject_every=1))
 STATE_TOPIC = "__share_group_state"
 IDLE_PARTITIONS_PER_GROUP = 100
 # A pass ends this many records before the backlog does, because the last confirmations would wait for their fetches to time out.
@@ -66,7 +76,7 @@ def fill(cluster: Cluster, count: int) -> None:
     ask_all(cluster, "Produce", 9, requests, lambda response: response["responses"][0]["partitionResponses"][0])
 
 
-def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figures:
+def load(cluster: Cluster, backlog: int, case: Case, seconds: float) -> Figures:
     def client_cpu() -> float:
         return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
@@ -74,7 +84,11 @@ def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figu
     records = elapsed = broker = client = 0.0
     while elapsed < seconds:
         group = create_group(cluster, [0])
-        arguments = [group, str(consumers), str(backlog - UNREAD), f"{seconds - elapsed:.6f}s"]
+        if case.reject_every:
+            dead_letters.enable(cluster, group, harness.SPREAD[:1])
+            # No request shows that the leader has applied the group's configs.
+            time.sleep(1)
+        arguments = [group, str(case.consumers), str(backlog - UNREAD), f"{seconds - elapsed:.6f}s", str(case.reject_every)]
         client -= client_cpu()
         with subprocess.Popen(command + arguments, stdout=subprocess.PIPE, text=True) as process:
             samples = [(line, cpu_seconds(cluster)) for line in process.stdout or ()]
@@ -83,19 +97,29 @@ def load(cluster: Cluster, backlog: int, consumers: int, seconds: float) -> Figu
         (_, before), (line, after) = samples
         result, broker, client = json.loads(line), broker + after - before, client + client_cpu()
         records, elapsed = records + result["records"], elapsed + result["seconds"]
+        if case.reject_every:
+            wait_for_dead_letters(cluster, group, int(result["records"]) // case.reject_every)
     if not records:
         raise CheckError(f"no acknowledgement was confirmed in {elapsed:.1f} s")
     return {"per_second": records / elapsed, "ns": broker / records * 1e9, "broker": broker / elapsed, "client": client / elapsed}
 
 
-def measure(cluster: Cluster, backlog: int, warmup: float, seconds: float, rounds: int) -> dict[int, Figures]:
-    """The median figures by number of consumers."""
+def wait_for_dead_letters(cluster: Cluster, group: str, count: int) -> None:
+    def attempt() -> None:
+        written = cluster.end_offset(dead_letters.topic_of(group))
+        require(written >= count, f"{written} of {count} are written")
+
+    retry("waiting for the dead letters", attempt)
+
+
+def measure(cluster: Cluster, backlog: int, warmup: float, seconds: float, rounds: int) -> dict[Case, Figures]:
+    """The median figures of each case."""
     start(cluster, [list(harness.SPREAD[0])])
     fill(cluster, backlog)
-    for consumers in CONSUMERS:
-        load(cluster, backlog, consumers, warmup / len(CONSUMERS))
-    results = [{consumers: load(cluster, backlog, consumers, seconds) for consumers in CONSUMERS} for _ in range(rounds)]
-    return {count: {key: statistics.median(each[count][key] for each in results) for key in results[0][count]} for count in CONSUMERS}
+    for case in CASES:
+        load(cluster, backlog, case, warmup / len(CASES))
+    results = [{case: load(cluster, backlog, case, seconds) for case in CASES} for _ in range(rounds)]
+    return {case: {key: statistics.median(each[case][key] for each in results) for key in results[0][case]} for case in CASES}
 
 
 class Session:
@@ -182,8 +206,8 @@ def main() -> None:
     ]
 
     with harness.workspace() as folder:
-        kafka: dict[int, Figures] = {}
-        columns = ("consumers", "records/s", "x Kafka", "CPU ns/record", "x Kafka", "broker cores", "client cores")
+        kafka: dict[Case, Figures] = {}
+        columns = ("consumers", "rejected", "records/s", "x Kafka", "CPU ns/record", "x Kafka", "broker cores", "client cores")
         print(f"{'':17}{''.join(f'{column:>14}' for column in columns)}")
         for name, binary, settings, warmup in peers if args.rounds else []:
             with Cluster(binary, folder / name.replace(" ", "-"), args.port, SETTINGS | settings) as cluster:
@@ -191,9 +215,10 @@ def main() -> None:
             # Otherwise the kernel would write this backlog to disk during the next measurement.
             shutil.rmtree(cluster.folder)
             kafka = kafka or results
-            for consumers, figures in results.items():
-                rate, cpu = (f"{figures[key]:14.0f}{figures[key] / kafka[consumers][key]:14.2f}" for key in ("per_second", "ns"))
-                print(f"{name:17}{consumers:14}{rate}{cpu}{figures['broker']:14.2f}{figures['client']:14.2f}", flush=True)
+            for case, figures in results.items():
+                rate, cpu = (f"{figures[key]:14.0f}{figures[key] / kafka[case][key]:14.2f}" for key in ("per_second", "ns"))
+                label = f"{name:17}{case.consumers:14}{1 / case.reject_every if case.reject_every else 0:14.0%}"
+                print(f"{label}{rate}{cpu}{figures['broker']:14.2f}{figures['client']:14.2f}", flush=True)
         if args.idle:
             settings = {"share.coordinator.state.topic.replication.factor": "1", "share.coordinator.state.topic.min.isr": "1"}
             with Cluster(args.klamm, folder / "idle", args.port, settings, count=1) as cluster:

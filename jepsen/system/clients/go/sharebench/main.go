@@ -1,7 +1,8 @@
 // The load of jepsen/bench/share_bench.py: share sessions that fetch partition 0 of a topic from its leader. As in the Java consumer, each fetch
 // asks for 500 records and accepts those of the previous one. The records are not decoded, so that the client needs little CPU time.
 // It prints `started` at the first confirmed acknowledgement, and a line of JSON after COUNT of them or after DURATION.
-// Usage: sharebench LEADER TOPIC_ID GROUP CONSUMERS COUNT DURATION
+// It rejects the offsets that are multiples of REJECT_EVERY instead, unless that is 0.
+// Usage: sharebench LEADER TOPIC_ID GROUP CONSUMERS COUNT DURATION REJECT_EVERY
 package main
 
 import (
@@ -24,7 +25,7 @@ import (
 )
 
 // The response header is a correlation id and an empty list of tags.
-const maxRecords, accept, headerBytes = 500, 1, 5
+const maxRecords, accept, reject, headerBytes = 500, 1, 3, 5
 
 func check(err error) {
 	if err != nil {
@@ -55,8 +56,22 @@ func (c *connection) fetch(request *kmsg.ShareFetchRequest) *kmsg.ShareFetchResp
 	return response
 }
 
+// acknowledgeTypes has one type for the whole range, or one for each offset.
+func acknowledgeTypes(first, last, rejectEvery int64) []int8 {
+	if rejectEvery == 0 {
+		return []int8{accept}
+	}
+	types := slices.Repeat([]int8{accept}, int(last-first+1))
+	for offset := first; offset <= last; offset++ {
+		if offset%rejectEvery == 0 {
+			types[offset-first] = reject
+		}
+	}
+	return types
+}
+
 // consume calls confirmed with the number of acknowledgements that each response confirms. Any error ends the program.
-func consume(leader string, topic [16]byte, group, member string, confirmed func(int64)) {
+func consume(leader string, topic [16]byte, group, member string, rejectEvery int64, confirmed func(int64)) {
 	c := connection{Conn: must(net.Dial("tcp", leader))}
 	request := kmsg.NewPtrShareFetchRequest()
 	request.Version, request.GroupID, request.MemberID = 2, &group, &member
@@ -76,8 +91,9 @@ func consume(leader string, topic [16]byte, group, member string, confirmed func
 					if acquired.DeliveryCount != 1 {
 						panic(fmt.Sprintf("offset %d has delivery count %d", acquired.FirstOffset, acquired.DeliveryCount))
 					}
+					types := acknowledgeTypes(acquired.FirstOffset, acquired.LastOffset, rejectEvery)
 					*batches = append(*batches, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{
-						FirstOffset: acquired.FirstOffset, LastOffset: acquired.LastOffset, AcknowledgeTypes: []int8{accept}})
+						FirstOffset: acquired.FirstOffset, LastOffset: acquired.LastOffset, AcknowledgeTypes: types})
 					pending += acquired.LastOffset - acquired.FirstOffset + 1
 				}
 			}
@@ -89,11 +105,12 @@ func consume(leader string, topic [16]byte, group, member string, confirmed func
 func main() {
 	topic := [16]byte(must(hex.DecodeString(strings.ReplaceAll(os.Args[2], "-", ""))))
 	consumers, count, duration := must(strconv.Atoi(os.Args[4])), must(strconv.ParseInt(os.Args[5], 10, 64)), must(time.ParseDuration(os.Args[6]))
+	rejectEvery := must(strconv.ParseInt(os.Args[7], 10, 64))
 	var total atomic.Int64
 	done, first := make(chan struct{}), make(chan struct{})
 	begin := sync.OnceFunc(func() { close(first) })
 	for n := range consumers {
-		go consume(os.Args[1], topic, os.Args[3], fmt.Sprint("member-", n), func(records int64) {
+		go consume(os.Args[1], topic, os.Args[3], fmt.Sprint("member-", n), rejectEvery, func(records int64) {
 			sum := total.Add(records)
 			if sum > 0 {
 				begin()
