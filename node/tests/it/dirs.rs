@@ -1,7 +1,9 @@
 //! Several log directories, of which one fails: what lies in it is offline, everything else goes
 //! on.
 
+use crate::lag::http_ask;
 use crate::node::{Folder, ask, start_in, stop};
+use crate::process::{PLAIN, Site};
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{LeaderEpoch, PartitionIndex};
 use klamm_protocol::time::Timestamp;
@@ -111,4 +113,20 @@ async fn without_the_metadata_log_there_is_no_start() {
     break_disk(&dirs[0]);
     let why = start_in(&dirs, &[]).await.expect_err("the first folder is broken");
     assert!(why.contains("metadata log"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_does_not_open_is_counted_as_offline() {
+    let site = Site::new("dirs-metric", format!("{PLAIN}log.dirs=a,b\nhttp.listen=127.0.0.1:0\n"));
+    site.format().expect("two empty folders");
+    for offline in [0, 1] {
+        if offline == 1 {
+            break_disk(&site.path("b"));
+        }
+        let mut node = site.serve();
+        let http = node.line_after(", http://").split(' ').next().expect("an address").to_owned();
+        let (_, page) = http_ask(&http, "GET", "/metrics").await;
+        let expected = format!("kafka_log_logmanager_offlinelogdirectorycount {offline}");
+        assert!(page.lines().any(|line| line == expected), "{page}");
+    }
 }
