@@ -24,6 +24,12 @@ pub fn copies_records(own: &Properties) -> bool {
     key.read(own.get(key.name).map(String::as_str))
 }
 
+/// Whether its `share.isolation.level` is `read_committed`.
+pub fn reads_committed(own: &Properties) -> bool {
+    let level = own.get(group_keys::SHARE_ISOLATION_LEVEL.name);
+    level.is_some_and(|level| level.trim().eq_ignore_ascii_case("read_committed"))
+}
+
 /// Where a share group starts in a partition for which it has no start offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetReset {
@@ -142,7 +148,7 @@ impl ShareConfig {
                 .get(RESET)
                 .and_then(|text| OffsetReset::parse(text))
                 .unwrap_or(OffsetReset::Latest),
-            is_read_committed: is(group_keys::SHARE_ISOLATION_LEVEL.name, "read_committed"),
+            is_read_committed: reads_committed(own),
             may_renew: !is(group_keys::SHARE_RENEW_ACKNOWLEDGE_ENABLE.name, "false"),
             has_dead_letters: false,
         }

@@ -672,6 +672,8 @@ mutants! {
     ShareArchivesUnwritten = "share-archives-unwritten",
     /// A share partition that is loaded takes the records that were archiving for archived.
     ShareLoadForgetsArchiving = "share-load-forgets-archiving",
+    /// After a leader change, dead letters wait for the group's next fetch, as in Kafka.
+    DeadLettersAwaitFetch = "dead-letters-await-fetch",
     /// A streams group's assignor gives a process the standby of a task that it has already.
     StreamsStandbyBesideActive = "streams-standby-beside-active",
     /// A member of a streams group gets a task that another member of its process has not released.
@@ -732,6 +734,8 @@ mutants! {
     /// A leader waits forever for an upload that has timed out (Aiven's tiered storage plugin,
     /// issue 820).
     UploadAwaitedForever = "upload-awaited-forever",
+    /// A segment that `remote.copy.lag.ms` has delayed never becomes due by its age.
+    CopyLagNeverEnds = "copy-lag-never-ends",
     /// No request is handled while a search by timestamp waits for the bucket (KAFKA-15859).
     RemoteSearchBlocks = "remote-search-blocks",
     /// A remote read does not cross a gap that compaction has left (KAFKA-15388).

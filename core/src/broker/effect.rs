@@ -166,6 +166,7 @@ pub fn is_for_controller(lane: Lane, api: ApiKey) -> bool {
                         | ApiKey::WriteTxnMarkers
                         | ApiKey::ListOffsets
                         | ApiKey::DescribeCompaction
+                        | ApiKey::ResumeDeadLetters
                         | ApiKey::ApiVersions
                 )
         }

@@ -98,6 +98,8 @@ impl Broker {
             api.auto_create.create_dead_letter_topic(cx, metadata, replicas, &name);
             true
         });
+        let archiving = self.share_state.take_archiving();
+        let has_asked = self.resumer.send(&mut self.cx, self.metadata.image(), &archiving);
         let needs_topic = self.persister.take_needs_topic();
         if needs_topic {
             self.api.auto_create.create(
@@ -112,6 +114,7 @@ impl Broker {
             | has_resumed
             | has_pruned
             | has_created
+            | has_asked
             | needs_topic
     }
 
@@ -281,6 +284,8 @@ impl Broker {
             self.markers.on_response(cx, call, outcome);
         } else if self.persister.awaits_call(call) {
             self.persister.on_response(cx, metadata.image(), call, outcome);
+        } else if self.resumer.awaits_call(call) {
+            self.resumer.on_response(call);
         } else if api.share.awaits_call(call) {
             let with = &mut Components { cx, metadata, replicas, persister: &mut self.persister };
             api.share.on_response(with, call, outcome);

@@ -68,7 +68,9 @@ use api::connections::QueuedRequest;
 use api::share::Components;
 use context::{Context, Phase, earliest};
 use controller::QuorumController;
-use coordination::{GroupRuntime, MarkerSender, Persister, ShareRuntime, TransactionRuntime};
+use coordination::{
+    DeadLetterResumer, GroupRuntime, MarkerSender, Persister, ShareRuntime, TransactionRuntime,
+};
 use dir_health::DirHealthMonitor;
 use fetcher::ReplicaFetchers;
 use klamm_log::files::DIR_IDS_FILE;
@@ -102,6 +104,7 @@ pub struct Broker {
     markers: MarkerSender,
     share_state: ShareRuntime,
     persister: Persister,
+    resumer: DeadLetterResumer,
     api: Api,
 }
 
@@ -140,6 +143,7 @@ impl Broker {
             markers: MarkerSender::default(),
             share_state: ShareRuntime::for_share_state(&cx),
             persister: Persister::default(),
+            resumer: DeadLetterResumer::default(),
             dir_health: DirHealthMonitor::new(&cx),
             api: Api::new(&cx),
             lifecycle,

@@ -233,6 +233,11 @@ impl Broker {
                 let groups = self.groups.coordinator();
                 api.share_offsets.handle(with, (groups, &api.share), (token, restricted), body);
             }
+            Request::ResumeDeadLetters(body) => {
+                let (api, mut with) = self.sharing();
+                let response = api.share.resume_dead_letters(&mut with, body);
+                self.cx.reply(token, response);
+            }
             Request::InitializeShareGroupState(_)
             | Request::ReadShareGroupState(_)
             | Request::WriteShareGroupState(_)

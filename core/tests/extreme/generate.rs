@@ -304,6 +304,7 @@ impl Generator {
                 (log.topic_id, log.partition_index, log.end_offset) = (g.topic_id(), g.index(), Offset(g.number().into()));
             }),
             Request::DescribeCompaction(r) => (r.topic_id, r.partition_index) = (g.topic_id(), g.index()),
+            Request::ResumeDeadLetters(r) => g.list(&mut r.partitions, |g, p| (p.group_id, p.topic_id, p.partition_index) = (g.name("workers"), g.topic_id(), g.index())),
             Request::FetchProducerState(r) => {
                 r.max_bytes = g.number();
                 g.list(&mut r.partitions, |g, p| (p.topic_id, p.partition_index, p.log_start_offset) = (g.topic_id(), g.index(), Offset(g.number().into())));
@@ -510,6 +511,6 @@ fn empty(api: ApiKey) -> Request {
         StreamsGroupHeartbeat StreamsGroupDescribe StreamsGroupTopologyDescriptionUpdate
         ShareGroupHeartbeat ShareGroupDescribe ShareFetch ShareAcknowledge InitializeShareGroupState ReadShareGroupState WriteShareGroupState
         DeleteShareGroupState ReadShareGroupStateSummary DescribeShareGroupOffsets AlterShareGroupOffsets DeleteShareGroupOffsets
-        ReportHealth ReportLogEnds DescribeCompaction FetchProducerState
+        ReportHealth ReportLogEnds DescribeCompaction FetchProducerState ResumeDeadLetters
     }
 }

@@ -229,14 +229,15 @@ fn removing_the_topic_from_the_group_drops_no_waiting_record() {
 }
 
 #[test]
-fn a_dead_letter_is_written_after_a_crash_and_the_deletion_of_its_record() {
+fn a_dead_letter_is_written_after_a_crash_without_a_fetch() {
     for deletes in [false, true] {
         let mut queue = Queue::with_topic(&[]);
         queue.fetch(&[]);
         queue.fetch(&[(0, ACCEPT), (1, REJECT), (2, ACCEPT)]);
         queue.bench.crash();
         queue.session_epoch = 0;
-        queue.wait(15);
+        queue.wait(40);
+        assert_eq!((queue.gauges().archiving, queue.alerts()), (1, vec![Alert::DeadLetters]));
         if deletes {
             let partitions = vec![DeleteRecordsPartition {
                 partition_index: PartitionIndex(0),
@@ -246,8 +247,10 @@ fn a_dead_letter_is_written_after_a_crash_and_the_deletion_of_its_record() {
             queue.bench.ask(2, DeleteRecordsRequest { topics, timeout_ms: 1000 });
         }
         assert_eq!(queue.configure(TOPIC, "dlq.g", ENABLE, "true"), E::NONE);
-        assert!(queue.fetch(&[]).is_empty());
-        assert_eq!(queue.letters(), [(1, !deletes)]);
+        queue.wait(3);
+        assert_eq!((queue.letters(), queue.alerts()), (vec![(1, !deletes)], vec![]));
+        assert_eq!(queue.gauges().counts.discarded, i64::from(deletes));
+        assert_eq!(queue.has_logged("1 dead letter(s) without a copy"), deletes);
         assert_eq!(queue.bench.produce("t", 0, 1), E::NONE);
         assert_eq!(queue.fetch(&[]), [3]);
     }
@@ -275,7 +278,9 @@ fn a_record_without_a_dead_letter_is_counted_and_logged() {
 #[test]
 fn a_group_cannot_name_a_topic_that_the_feature_level_would_ignore() {
     let mut queue = Queue::with_topic(&[]);
-    assert_eq!(queue.configure(GROUP, "g", NAME, "__consumer_offsets"), E::INVALID_CONFIG);
+    for name in ["__consumer_offsets", "dlq.a/b"] {
+        assert_eq!(queue.configure(GROUP, "g", NAME, name), E::INVALID_CONFIG);
+    }
     assert_eq!(queue.downgrade(), E::INVALID_UPDATE_VERSION);
     assert_eq!(queue.configure(GROUP, "g", NAME, ""), E::NONE);
     assert_eq!(queue.downgrade(), E::NONE);

@@ -77,7 +77,7 @@ tests:
           - exp_labels: { severity: warning, job: klamm, instance: a, consumer_group: g, outcome: discarded }
             exp_annotations:
               summary: Share group g gives up records without dead letters on a.
-              description: Fix its consumers, and set errors.deadletterqueue.topic.name for the group.
+              description: Fix its consumers, and set errors.deadletterqueue.topic.name for the group. If it is set, the records were deleted before they were copied.
       - { alertname: KlammShareRecordsDiscarded, eval_time: 40m }
 
   - name: KlammLogDirectoryOffline

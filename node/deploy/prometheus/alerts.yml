@@ -243,7 +243,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Share group {{ $labels.consumer_group }} gives up records without dead letters on {{ $labels.instance }}.
-          description: Fix its consumers, and set errors.deadletterqueue.topic.name for the group.
+          description: Fix its consumers, and set errors.deadletterqueue.topic.name for the group. If it is set, the records were deleted before they were copied.
 
       - alert: KlammCertificateExpiring
         expr: klamm_tls_certificate_expiry_timestamp_seconds{job="klamm"} - time() < 14 * 86400

@@ -297,7 +297,9 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::DemotionBelowMin | M::FetcherAwaitsStall | M::UnwrittenCountsAsLag => Profile::Stalls,
         M::UnreachableLeaderStays | M::OneReportDemotes => Profile::Timeouts,
         M::DivergedForEver => Profile::Unclean,
-        M::ShareArchivesUnwritten | M::ShareLoadForgetsArchiving => Profile::DeadLetters,
+        M::ShareArchivesUnwritten | M::ShareLoadForgetsArchiving | M::DeadLettersAwaitFetch => {
+            Profile::DeadLetters
+        }
         M::StreamsStaticMemberRemoved => Profile::Streams,
         M::RemoteBytesCountedTwice
         | M::FailedUploadsCount
@@ -318,7 +320,7 @@ fn profile_of(mutant: Mutation) -> Profile {
         M::OrphansStay | M::DeletedTopicStays | M::UploadAwaitedForever | M::RemoteSearchBlocks => {
             Profile::Tiering
         }
-        M::RemoteGapNotCrossed | M::SearchBlamesDisk => Profile::Tiering,
+        M::RemoteGapNotCrossed | M::SearchBlamesDisk | M::CopyLagNeverEnds => Profile::Tiering,
         M::BucketNotIdentified
         | M::ForeignWriterIgnored
         | M::UploadNotReadBack

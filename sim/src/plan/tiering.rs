@@ -41,6 +41,9 @@ pub struct TieringKnobs {
     /// From this time on, in ns, the bucket refuses writes until a listed segment is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_at: Option<u64>,
+    /// Whether the topics delay their uploads with `remote.copy.lag.ms`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_copy_lag: bool,
     /// Has no effect. Some older tapes have it.
     #[serde(default, skip_serializing)]
     pub skips_uploaded: bool,
@@ -92,6 +95,7 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
             .then(|| (swap, swap + mistakes.random_range(4 * SECOND..10 * SECOND), wrong)),
         damaged_at: Some(mistakes.random_range(0..LOAD)),
         full_at: mistakes.random_bool(0.75).then(|| mistakes.random_range(4 * SECOND..LOAD)),
+        has_copy_lag: rng::stream(seed, "copy lag").random_ratio(1, 4),
     })
 }
 
@@ -135,13 +139,16 @@ impl TieringKnobs {
 impl Plan {
     /// The configs that tier a topic. No local limit exceeds a total one of [`Trim`](super::Trim).
     pub(crate) fn tiering_configs(&self) -> Vec<(&'static str, String)> {
-        let local = |knobs: TieringKnobs| match knobs.local {
-            Retention::Ms(ms) => ("local.retention.ms", ms.to_string()),
-            Retention::Bytes(bytes) => ("local.retention.bytes", bytes.to_string()),
+        let Some(knobs) = self.tiering else { return Vec::new() };
+        // A lag of -1 is the local retention, so that segments expire as they become due.
+        let (local, lag) = match knobs.local {
+            Retention::Ms(ms) => (("local.retention.ms", ms.to_string()), "-1"),
+            Retention::Bytes(bytes) => (("local.retention.bytes", bytes.to_string()), "2500"),
         };
-        self.tiering
-            .into_iter()
-            .flat_map(|knobs| [("remote.storage.enable", "true".to_owned()), local(knobs)])
-            .collect()
+        let mut configs = vec![("remote.storage.enable", "true".to_owned()), local];
+        if knobs.has_copy_lag {
+            configs.push(("remote.copy.lag.ms", lag.to_owned()));
+        }
+        configs
     }
 }

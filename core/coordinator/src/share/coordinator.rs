@@ -19,11 +19,11 @@ use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, PartitionIndex};
-use klamm_protocol::probe;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
 use klamm_protocol::wire::records::share::ShareStateRecord;
+use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -31,10 +31,16 @@ use std::time::Duration;
 /// a retry appends nothing, so this is short.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
 const BATCH_RECORDS: usize = 500;
+/// How often leaders are asked for the dead letters that are not written yet.
+const RESUME_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The timer of the periodic snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Prune;
+pub enum Timer {
+    /// The periodic snapshots.
+    Prune,
+    /// Runs only while the shard has records that are archiving.
+    Resume,
+}
 
 #[derive(Clone, Debug)]
 pub enum Waiter {
@@ -68,6 +74,7 @@ pub struct ShareCoordinator {
     bytes_max: usize,
     partitions: i32,
     prunable: VecDeque<(PartitionIndex, Offset)>,
+    archiving: Vec<ShareKey>,
     runtime: Runtime<Self>,
 }
 
@@ -84,6 +91,7 @@ impl ShareCoordinator {
             bytes_max: Limits::new(layers).get(Limit::GroupCoordinatorBytes),
             partitions: 1,
             prunable: VecDeque::new(),
+            archiving: Vec::new(),
             runtime: Runtime::default(),
         }
     }
@@ -134,6 +142,7 @@ impl ShareCoordinator {
         let mut needs = Vec::new();
         for (at, records) in planned {
             needs.push((at, self.append(now, at, &records)));
+            self.schedule_resume(now, at);
         }
         self.hold(Waiter::Response(held), needs, Some(now.at.after(COMMIT_WAIT)));
     }
@@ -161,11 +170,22 @@ impl ShareCoordinator {
         self.prunable.pop_front()
     }
 
-    /// Snapshots are due at multiples of the interval, so that reloading a shard does not postpone
-    /// them.
-    fn schedule_prune(&mut self, now: Now, at: PartitionIndex) {
-        let interval = u64::try_from(self.prune_interval.as_nanos()).unwrap_or(u64::MAX);
-        self.runtime.set_timer(Instant((now.at.0 + 1).next_multiple_of(interval)), at, Prune);
+    /// The share partitions whose leaders are due to be asked for dead letters.
+    pub fn take_archiving(&mut self) -> Vec<ShareKey> {
+        std::mem::take(&mut self.archiving)
+    }
+
+    /// Timers are due at multiples of their interval, so that reloading a shard does not postpone
+    /// them, and setting one twice has no effect.
+    fn schedule(&mut self, now: Now, at: PartitionIndex, interval: Duration, timer: Timer) {
+        let interval = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
+        self.runtime.set_timer(Instant((now.at.0 + 1).next_multiple_of(interval)), at, timer);
+    }
+
+    fn schedule_resume(&mut self, now: Now, at: PartitionIndex) {
+        if guard!(DeadLettersAwaitFetch, !self.runtime.shard(at).archiving().is_empty()) {
+            self.schedule(now, at, RESUME_INTERVAL, Timer::Resume);
+        }
     }
 
     /// Appends snapshots if that at least halves the log. A topic that the metadata lacks is
@@ -191,7 +211,7 @@ impl ShareCoordinator {
 impl StateMachine for ShareCoordinator {
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
     type Shard = Shard;
-    type Timer = Prune;
+    type Timer = Timer;
     type Waiter = Waiter;
 
     fn runtime(&self) -> &Runtime<Self> {
@@ -208,17 +228,27 @@ impl StateMachine for ShareCoordinator {
 
     fn on_loaded(&mut self, now: Now, at: PartitionIndex) {
         self.runtime.activate(at);
-        self.schedule_prune(now, at);
+        self.schedule(now, at, self.prune_interval, Timer::Prune);
+        self.schedule_resume(now, at);
     }
 
     fn on_unloaded(&mut self, at: PartitionIndex, _: Shard) {
         self.prunable.retain(|(partition, _)| *partition != at);
     }
 
-    fn on_timer(&mut self, now: Now, at: PartitionIndex, _: Prune, topics: &dyn Topics) {
-        self.schedule_prune(now, at);
-        self.runtime.add_work(now, self.runtime.shard(at).len());
-        self.snapshot(now, at, topics);
+    fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Timer, topics: &dyn Topics) {
+        match timer {
+            Timer::Prune => {
+                self.schedule(now, at, self.prune_interval, Timer::Prune);
+                self.runtime.add_work(now, self.runtime.shard(at).len());
+                self.snapshot(now, at, topics);
+            }
+            Timer::Resume => {
+                self.schedule_resume(now, at);
+                self.runtime.add_work(now, self.runtime.shard(at).archiving().len());
+                self.archiving.extend(self.runtime.shard(at).archiving().iter().cloned());
+            }
+        }
     }
 
     fn complete(&mut self, waiter: Waiter) {

@@ -11,7 +11,7 @@ pub struct Counts {
     pub rejected: i64,
     /// Archived after a rejection or at the delivery limit.
     pub archived: i64,
-    /// Those of `archived` that have no dead letter.
+    /// Those of `archived` that have no dead letter, or were deleted before they could be copied.
     pub discarded: i64,
 }
 

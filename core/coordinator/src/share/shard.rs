@@ -1,9 +1,9 @@
 //! The share partitions in one partition of `__share_group_state`: plans the record of an
 //! operation, and replays records.
 
-use super::state::{self, ShareKey, State, StateOp, StateResult};
+use super::state::{self, ARCHIVING, ShareKey, State, StateOp, StateResult};
 use crate::runtime::CoordinatorShard;
-use klamm_protocol::collections::SortedMap;
+use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset};
@@ -46,6 +46,8 @@ pub(super) struct Capacity {
 #[derive(Clone, Debug, Default)]
 pub struct Shard {
     entries: SortedMap<ShareKey, Entry>,
+    /// Those with records that wait for their dead letters.
+    archiving: SortedSet<ShareKey>,
     bytes: usize,
     /// The records in the log, apart from those that are being pruned.
     pub(super) records: usize,
@@ -67,6 +69,10 @@ impl Shard {
     /// The share partitions whose topic exists.
     pub(super) fn count(&self, exists: impl Fn(PartitionId) -> bool) -> usize {
         self.entries.keys().filter(|key| exists(key.id)).count()
+    }
+
+    pub(super) fn archiving(&self) -> &SortedSet<ShareKey> {
+        &self.archiving
     }
 
     pub(super) fn len(&self) -> usize {
@@ -216,7 +222,11 @@ impl Shard {
             }
             ShareStateRecord::Update(_, None) => before,
         };
+        self.archiving.remove(&key);
         if let Some(entry) = after {
+            if entry.state.batches.iter().any(|batch| batch.delivery_state == ARCHIVING) {
+                self.archiving.insert(key.clone());
+            }
             self.bytes += entry.bytes(&key);
             self.entries.insert(key, entry);
         }

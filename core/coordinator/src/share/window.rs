@@ -178,6 +178,15 @@ impl Window {
         Self { changes: 1, ..Self::new(start, &[]) }
     }
 
+    /// Extends the window over the stored records that are archiving, so that their dead letters
+    /// need no fetch.
+    pub fn reach_archiving(&mut self, settings: &ShareSettings) {
+        let last = self.stored.iter().rfind(|batch| batch.delivery_state == ARCHIVING);
+        let Some(last) = last.map(|batch| batch.last_offset) else { return };
+        while self.end() <= last && self.extend(settings.locks_max + EXCESS_MAX) {}
+        self.refresh();
+    }
+
     /// The share partition's start offset. Delivery of all records below it is complete.
     pub fn start(&self) -> Offset {
         self.start

@@ -212,12 +212,16 @@ impl Planner<'_> {
         }
         self.check_min_isr(resource, before, after)?;
         self.validate_configs(resource, before, after)?;
-        if !self.image.has_dead_letters()
-            && dead_letter_topic(after).is_some_and(|new| dead_letter_topic(before) != Some(new))
+        if let Some(new) =
+            dead_letter_topic(after).filter(|new| dead_letter_topic(before) != Some(new))
         {
-            let message = "Dead-letter topics need share.version 2. Upgrade all nodes, and then \
-                           that feature.";
-            return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
+            let invalid = |why: String| ApiError::new(ErrorCode::INVALID_CONFIG, why);
+            name::validate(new).map_err(invalid)?;
+            if !self.image.has_dead_letters() {
+                let message = "Dead-letter topics need share.version 2. Upgrade all nodes, and \
+                               then that feature.";
+                return Err(invalid(message.to_owned()));
+            }
         }
         if resource.kind == ResourceKind::ClientMetrics && before.is_empty() && !after.is_empty() {
             self.check_subscription_count(earlier)?;

@@ -258,6 +258,7 @@ apis! {
     32001 ReportLogEnds: 0..=0, flexible 0, klamm::{ReportLogEndsRequest, ReportLogEndsResponse};
     32002 DescribeCompaction: 0..=0, flexible 0, klamm::{DescribeCompactionRequest, DescribeCompactionResponse};
     32003 FetchProducerState: 0..=0, flexible 0, klamm::{FetchProducerStateRequest, FetchProducerStateResponse};
+    32004 ResumeDeadLetters: 0..=0, flexible 0, klamm::{ResumeDeadLettersRequest, ResumeDeadLettersResponse};
 }
 
 impl ApiKey {

@@ -70,8 +70,12 @@ impl AutoTopicCreation {
         replicas: &mut ReplicaManager,
         name: &str,
     ) {
+        // A dead letter is larger than the record that it copies.
+        let bytes_max =
+            cx.property(metadata.image(), keys::MESSAGE_MAX_BYTES).saturating_mul(2).to_string();
         let configs = [
             (topic_keys::CLEANUP_POLICY.name, "delete"),
+            (topic_keys::MAX_MESSAGE_BYTES.name, &*bytes_max),
             (topic_keys::ERRORS_DEADLETTERQUEUE_GROUP_ENABLE.name, "true"),
             (topic_keys::MESSAGE_TIMESTAMP_TYPE.name, "CreateTime"),
         ];

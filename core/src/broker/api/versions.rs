@@ -187,7 +187,7 @@ mod tests {
         for key in [K::ReportHealth, K::ReportLogEnds] {
             assert_eq!(served(key), (false, true), "{key:?}");
         }
-        for key in [K::DescribeCompaction, K::FetchProducerState] {
+        for key in [K::DescribeCompaction, K::FetchProducerState, K::ResumeDeadLetters] {
             assert_eq!(served(key), (true, false), "{key:?}");
         }
         for key in

@@ -8,12 +8,14 @@
 mod groups;
 mod markers;
 mod persister;
+mod resumer;
 mod share;
 mod transactions;
 
 pub(crate) use groups::{GroupRuntime, caller};
 pub(crate) use markers::{MARKER_WAIT, MarkerSender};
 pub(crate) use persister::{Persister, Requester, Results};
+pub(crate) use resumer::DeadLetterResumer;
 pub(crate) use share::{ShareRuntime, share_state_partition};
 pub(crate) use transactions::{
     TransactionRuntime, are_transactions_supported, is_transaction_v2, transaction_partition,

@@ -5,7 +5,7 @@ use super::CoordinatorRuntime;
 use crate::broker::context::Context;
 use crate::broker::replica::ReplicaManager;
 use klamm_coordinator::groups::partition_for;
-use klamm_coordinator::share::{ShareCoordinator, protocol};
+use klamm_coordinator::share::{ShareCoordinator, ShareKey, protocol};
 use klamm_metadata::controller::Image;
 use klamm_protocol::Request;
 use klamm_protocol::id::PartitionId;
@@ -40,6 +40,11 @@ impl ShareRuntime {
         self.run(cx, image, replicas, |coordinator, now| {
             coordinator.handle(now, token, request.api(), ops, image)
         });
+    }
+
+    /// The share partitions whose leaders are due to be asked for dead letters.
+    pub(crate) fn take_archiving(&mut self) -> Vec<ShareKey> {
+        self.coordinator.take_archiving()
     }
 
     /// Deletes the records of one partition that snapshots have replaced. Returns whether there was

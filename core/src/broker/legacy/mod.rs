@@ -65,9 +65,11 @@ pub(super) fn for_broker(
     broker: BrokerId,
     request: impl Into<Request>,
 ) -> Request {
-    let registration = image.brokers().get(&broker);
-    let has_own_apis = registration.is_some_and(|it| it.features.contains_key(OWN_APIS.0));
-    downgrade_request(cx, image, request.into(), has_own_apis)
+    downgrade_request(cx, image, request.into(), has_own_apis(image, broker))
+}
+
+pub(super) fn has_own_apis(image: &Image, broker: BrokerId) -> bool {
+    image.brokers().get(&broker).is_some_and(|it| it.features.contains_key(OWN_APIS.0))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others have one encoding")]

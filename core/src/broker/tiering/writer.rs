@@ -320,6 +320,7 @@ fn first_delayed(segments: &[Segment], lag: CopyLag, wall: Timestamp) -> Option<
     let delayed = segments.iter().find(|segment| {
         newer -= segment.bytes;
         let age = wall.0.saturating_sub(segment.max_timestamp.0);
+        mutant!(CopyLagNeverEnds, let age = age.min(0));
         lag.ms.is_none_or(|ms| (0..ms).contains(&age))
             && lag.bytes.is_none_or(|bytes| newer < bytes)
     });

@@ -8,7 +8,7 @@ const RECORDS: Family = Family::counter(
     "klamm_share_records_total",
     "Records of a share group by outcome: `accepted`, `released` for another delivery, `rejected` \
      by a member, `archived` after a rejection or at the delivery limit, and of those `discarded` \
-     without a dead letter",
+     without a dead letter or its copy",
 );
 const ARCHIVING: Family = Family::gauge(
     "klamm_share_archiving_records",

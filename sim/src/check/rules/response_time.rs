@@ -88,6 +88,7 @@ fn allowed(request: &Request) -> Option<Duration> {
         Request::ApiVersions(_)
         | Request::ListOffsets(_)
         | Request::DescribeCompaction(_)
+        | Request::ResumeDeadLetters(_)
         | Request::OffsetForLeaderEpoch(_)
         | Request::DescribeConfigs(_) => 0,
         _ => return None,

@@ -7,7 +7,7 @@ use crate::workload::script::{Outcome, Script, require_ok};
 use crate::workload::share::{Consumer, GROUP, TOPICS, dead_letters};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::wire::record::{Payload, Record, Records};
 use std::time::Duration;
 
 /// How long the start offset may stay where it is. Locks of the workload's members expire sooner.
@@ -16,6 +16,10 @@ const STALL_MAX: Duration = Duration::from_secs(20);
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     if cluster.plan.dead_letters().is_some() {
         cluster.eventually(async || dead_letters::repair(cluster, cluster.entry).await).await?;
+        // Kafka's leaders and coordinators wait for a fetch.
+        if !cluster.plan.has_kafka_dialect() {
+            wait_for_dead_letters(cluster).await?;
+        }
     }
     for topic in TOPICS {
         let records = cluster.eventually(async || read_stable(cluster, topic).await).await?;
@@ -58,6 +62,40 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     Ok(())
 }
 
+/// The rejected records must get their dead letters while the group has no consumer.
+async fn wait_for_dead_letters(cluster: &Cluster) -> Outcome {
+    let deadline = cluster.now().after(STALL_MAX);
+    for topic in TOPICS {
+        loop {
+            let letters = read_dead_letters(cluster, topic).await?;
+            let missing = cluster
+                .shared()
+                .borrow()
+                .share
+                .rejected(topic)
+                .find(|it| !letters.contains_key(it));
+            let Some(offset) = missing else { break };
+            if cluster.now() > deadline {
+                return Err(format!(
+                    "a rejected record gets no dead letter without a consumer [offset {offset} of {topic}]"
+                ));
+            }
+            cluster.sleep(Duration::from_secs(1)).await;
+        }
+    }
+    Ok(())
+}
+
+/// The copy in each dead letter, by the offset of its record.
+async fn read_dead_letters(
+    cluster: &Cluster,
+    topic: &str,
+) -> Outcome<SortedMap<i64, Option<Payload>>> {
+    let all = cluster.eventually(async || read_stable(cluster, dead_letters::TOPIC).await).await?;
+    let all: Vec<Record> = all.into_iter().map(|(record, _)| record).collect();
+    Ok(dead_letters::of_topic(&all, topic)?.into_iter().collect())
+}
+
 async fn check_dead_letters(
     cluster: &Cluster,
     topic: &'static str,
@@ -65,9 +103,7 @@ async fn check_dead_letters(
     records: &[Record],
 ) -> Outcome {
     let Some(knobs) = cluster.plan.dead_letters() else { return Ok(()) };
-    let all = cluster.eventually(async || read_stable(cluster, dead_letters::TOPIC).await).await?;
-    let all: Vec<Record> = all.into_iter().map(|(record, _)| record).collect();
-    let letters: SortedMap<_, _> = dead_letters::of_topic(&all, topic)?.into_iter().collect();
+    let letters = read_dead_letters(cluster, topic).await?;
     let shared = cluster.shared().borrow();
     if let Some(offset) =
         shared.share.rejected(topic).find(|it| *it < start && !letters.contains_key(it))

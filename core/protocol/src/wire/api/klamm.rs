@@ -125,3 +125,23 @@ message! {
         snapshot: Records = ..,
     }
 }
+
+message! {
+    /// A share coordinator asks a broker to load share partitions that have records without dead
+    /// letters (docs/internals/adr/0022).
+    ResumeDeadLettersRequest {
+        partitions: Vec<ArchivingPartition> = ..,
+    }
+
+    /// The broker ignores it unless it is the leader.
+    ArchivingPartition {
+        group_id: String = ..,
+        topic_id: Uuid = ..,
+        partition_index: PartitionIndex = ..,
+    }
+
+    /// It does not wait for the loads.
+    ResumeDeadLettersResponse {
+        error_code: ErrorCode = ..,
+    }
+}

@@ -6,7 +6,7 @@ use crate::topic::TopicPartition;
 use crate::wire::record::{Header, Payload};
 use bytes::Bytes;
 
-const PREFIX: &str = "__dlq.";
+const PREFIXES: [&str; 2] = ["__dlq.errors.", "__dlq.klamm."];
 const TOPIC: &str = "__dlq.errors.topic";
 const PARTITION: &str = "__dlq.errors.partition";
 const OFFSET: &str = "__dlq.errors.offset";
@@ -14,6 +14,7 @@ const GROUP: &str = "__dlq.errors.group";
 const DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
 const MESSAGE: &str = "__dlq.errors.message";
 const TOPIC_ID: &str = "__dlq.klamm.topic.id";
+const UNCOMMITTED: &str = "__dlq.klamm.uncommitted";
 
 /// Why a record was given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,8 @@ pub struct DeadLetter {
     pub offset: Offset,
     /// The record, if `errors.deadletterqueue.copy.record.enable` was set.
     pub copy: Option<Payload>,
+    /// The copy is from a transaction, and the group did not wait for its outcome.
+    pub may_be_aborted: bool,
 }
 
 impl DeadLetter {
@@ -56,9 +59,10 @@ impl DeadLetter {
             (MESSAGE, message.to_owned()),
         ];
         let topic_id = self.topic_id.map(|id| (TOPIC_ID, id.to_string()));
+        let uncommitted = self.may_be_aborted.then(|| (UNCOMMITTED, "true".to_owned()));
         let mut payload = self.copy.unwrap_or_default();
         payload.headers.retain(|header| !is_own(header));
-        for (name, text) in headers.into_iter().chain(topic_id) {
+        for (name, text) in headers.into_iter().chain(topic_id).chain(uncommitted) {
             payload.headers.push(Header { name: Bytes::from(name), value: Some(text.into()) });
         }
         payload
@@ -77,13 +81,14 @@ impl DeadLetter {
             source: TopicPartition::new(text(TOPIC)?, text(PARTITION)?.parse().ok()?),
             topic_id: text(TOPIC_ID).and_then(Uuid::parse),
             offset: Offset(text(OFFSET)?.parse().ok()?),
+            may_be_aborted: text(UNCOMMITTED).is_some(),
             copy: (payload != Payload::default()).then_some(payload),
         })
     }
 }
 
 fn is_own(header: &Header) -> bool {
-    header.name.starts_with(PREFIX.as_bytes())
+    PREFIXES.iter().any(|prefix| header.name.starts_with(prefix.as_bytes()))
 }
 
 #[cfg(test)]
@@ -97,14 +102,16 @@ mod tests {
             topic_id: Some(Uuid([7; 16])),
             offset: Offset(41),
             copy,
+            may_be_aborted: false,
         }
     }
 
     #[test]
     fn a_dead_letter_is_read_back_with_and_without_a_copy() {
-        let trace = Header { name: "trace".into(), value: None };
+        let trace = Header { name: "__dlq.trace".into(), value: None };
         let copy = Payload { key: None, value: Some("job".into()), headers: vec![trace] };
-        for letter in [letter(None), letter(Some(copy.clone()))] {
+        let uncommitted = DeadLetter { may_be_aborted: true, ..letter(Some(copy.clone())) };
+        for letter in [letter(None), letter(Some(copy.clone())), uncommitted] {
             assert_eq!(DeadLetter::decode(letter.clone().encode(1, Cause::Rejected)), Some(letter));
         }
         assert_eq!(DeadLetter::decode(copy), None);

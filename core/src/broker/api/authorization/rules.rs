@@ -364,6 +364,7 @@ pub(crate) fn authorize(
         | Request::ReportLogEnds(_)
         | Request::DescribeCompaction(_)
         | Request::FetchProducerState(_)
+        | Request::ResumeDeadLetters(_)
         | Request::FetchSnapshot(_) => require(access.cluster(Op::CLUSTER_ACTION), CLUSTER)?,
     }
     Ok(())

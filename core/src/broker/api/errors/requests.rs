@@ -376,6 +376,7 @@ fn fail_cluster(
         ApiKey::FetchProducerState => {
             with!(klamm::FetchProducerStateResponse { error_code }).into()
         }
+        ApiKey::ResumeDeadLetters => with!(klamm::ResumeDeadLettersResponse { error_code }).into(),
         _ => return None,
     })
 }

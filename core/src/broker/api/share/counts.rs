@@ -23,8 +23,30 @@ pub(crate) struct GroupCounts(SortedMap<Arc<str>, Entry>);
 
 impl GroupCounts {
     pub(super) fn add(&mut self, cx: &mut Context, group: &Arc<str>, counts: Counts) {
+        if let Some(discarded) = self.count(cx.now(), group, counts) {
+            cx.warn(format!(
+                "share group {group:?} has archived {discarded} record(s) on this broker without a \
+                 dead letter, because they were rejected or reached the delivery limit; set \
+                 errors.deadletterqueue.topic.name to keep such records"
+            ));
+        }
+    }
+
+    /// Counts records that were deleted before their dead letters could copy them.
+    pub(super) fn add_uncopied(&mut self, cx: &mut Context, group: &Arc<str>, records: i64) {
+        if self.count(cx.now(), group, Counts { discarded: records, ..Counts::default() }).is_some()
+        {
+            cx.warn(format!(
+                "share group {group:?} has written {records} dead letter(s) without a copy, because \
+                 their records were deleted first; raise the retention of its topics"
+            ));
+        }
+    }
+
+    /// Returns the group's number of discarded records, if a warning about them is due.
+    fn count(&mut self, now: Instant, group: &Arc<str>, counts: Counts) -> Option<i64> {
         if counts == Counts::default() {
-            return;
+            return None;
         }
         if self.0.len() >= GROUPS_MAX && !self.0.contains_key(group) {
             let oldest = self.0.iter().min_by_key(|(_, entry)| entry.changed);
@@ -33,16 +55,12 @@ impl GroupCounts {
         }
         let entry = self.0.entry(group.clone()).or_default();
         entry.counts.add(counts);
-        entry.changed = cx.now();
-        if counts.discarded > 0 && cx.now() >= entry.next_warning {
-            entry.next_warning = cx.now().after(WARNING_INTERVAL);
-            cx.warn(format!(
-                "share group {group:?} has archived {} record(s) on this broker without a dead \
-                 letter, because they were rejected or reached the delivery limit; set \
-                 errors.deadletterqueue.topic.name to keep such records",
-                entry.counts.discarded
-            ));
+        entry.changed = now;
+        if counts.discarded == 0 || now < entry.next_warning {
+            return None;
         }
+        entry.next_warning = now.after(WARNING_INTERVAL);
+        Some(entry.counts.discarded)
     }
 
     pub(crate) fn of(&self, group: &str) -> Counts {

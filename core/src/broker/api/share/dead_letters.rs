@@ -14,7 +14,7 @@ use crate::broker::context::{
 };
 use crate::broker::io::{Lane, Peer};
 use crate::broker::replica::RemoteRead;
-use klamm_config::share::{copies_records, dead_letter_topic};
+use klamm_config::share::{copies_records, dead_letter_topic, reads_committed};
 use klamm_config::{keys, topic_keys};
 use klamm_coordinator::Topics as _;
 use klamm_coordinator::share::{FailedRecord, ShareKey};
@@ -49,13 +49,29 @@ const ALERT_AFTER: Duration = Duration::from_secs(15);
 /// An attempt's share partition, and its number.
 type AttemptId = (ShareKey, u64);
 /// The records of the source partition by offset. It lacks those that were deleted.
-type Copies = SortedMap<Offset, Payload>;
+type Copies = SortedMap<Offset, Copied>;
+
+struct Copied {
+    payload: Payload,
+    is_transactional: bool,
+}
 
 #[derive(Clone, Debug)]
 struct Attempt {
     number: u64,
     /// In ascending order. Each step may leave the last ones to the next attempt.
     records: Vec<FailedRecord>,
+    /// How many of those that it has sent lack the copy that the group asks for.
+    uncopied: i64,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Debug)]
+pub(super) struct Ended {
+    pub(super) key: ShareKey,
+    /// The records whose dead letters are written.
+    pub(super) written: Vec<FailedRecord>,
+    pub(super) uncopied: i64,
 }
 
 /// Where the dead letters of a share partition go.
@@ -74,7 +90,7 @@ pub(super) struct DeadLetterWriter {
     reads: Operations<AttemptId>,
     calls: Calls<AttemptId>,
     backoffs: SortedSet<(Instant, AttemptId)>,
-    ended: VecDeque<(ShareKey, Vec<FailedRecord>)>,
+    ended: VecDeque<Ended>,
     /// When each share partition's attempts began to fail.
     failing: SortedMap<ShareKey, Instant>,
     /// The latest reason of those that have failed for `ALERT_AFTER`.
@@ -86,27 +102,27 @@ impl DeadLetterWriter {
     /// Starts an attempt, unless the share partition has one.
     pub(super) fn write(&mut self, key: &ShareKey, records: Vec<FailedRecord>) {
         // The records of an attempt that has ended are not archived yet.
-        let has_ended = self.ended.iter().any(|(other, _)| other == key);
+        let has_ended = self.ended.iter().any(|ended| ended.key == *key);
         if records.is_empty() || has_ended || self.attempts.contains_key(key) {
             return;
         }
         self.last_number += 1;
-        self.attempts.insert(key.clone(), Attempt { number: self.last_number, records });
+        self.attempts
+            .insert(key.clone(), Attempt { number: self.last_number, records, uncopied: 0 });
         self.queue.push_back((key.clone(), self.last_number));
     }
 
     /// Forgets a share partition. What has been sent may still be written.
     pub(super) fn remove(&mut self, cx: &mut Context, key: &ShareKey) {
         self.attempts.remove(key);
-        self.ended.retain(|(other, _)| other != key);
+        self.ended.retain(|ended| ended.key != *key);
         self.failing.remove(key);
         if self.stuck.remove(key).is_some() {
             self.update_alert(cx);
         }
     }
 
-    /// An attempt that has ended, with the records whose dead letters are written.
-    pub(super) fn poll_ended(&mut self) -> Option<(ShareKey, Vec<FailedRecord>)> {
+    pub(super) fn poll_ended(&mut self) -> Option<Ended> {
         self.ended.pop_front()
     }
 
@@ -143,8 +159,12 @@ impl DeadLetterWriter {
         self.attempts.get(key).is_some_and(|attempt| attempt.number == *number)
     }
 
-    fn records(&mut self, (key, _): &AttemptId) -> &mut Vec<FailedRecord> {
-        &mut self.attempts.get_mut(key).expect("`step` has found it").records
+    fn attempt(&mut self, (key, _): &AttemptId) -> &mut Attempt {
+        self.attempts.get_mut(key).expect("`step` has found it")
+    }
+
+    fn records(&mut self, id: &AttemptId) -> &mut Vec<FailedRecord> {
+        &mut self.attempt(id).records
     }
 
     fn read(&mut self, with: &mut Components<'_>, id: &AttemptId) -> Result<(), String> {
@@ -219,13 +239,19 @@ impl DeadLetterWriter {
         let source = source_of(image, key).ok_or("its topic is deleted")?;
         let bytes_max = destination.batch_bytes_max.min(COPY_BYTES);
         let mut batch = BatchBuilder::new(Compression::None, None);
-        for record in &*self.records(id) {
+        let config = image.group_config(&key.group);
+        let attempt = self.attempt(id);
+        for record in &attempt.records {
+            let copied = copies.remove(&record.offset);
+            let is_uncopied = copied.is_none() && copies_records(config);
             let letter = DeadLetter {
                 group: key.group.to_string(),
                 source: source.clone(),
                 topic_id: Some(key.id.topic),
                 offset: record.offset,
-                copy: copies.remove(&record.offset),
+                may_be_aborted: copied.as_ref().is_some_and(|it| it.is_transactional)
+                    && !reads_committed(config),
+                copy: copied.map(|it| it.payload),
             };
             let payload = letter.encode(record.deliveries, record.cause);
             let bytes = batch.bytes_with(&payload);
@@ -237,8 +263,9 @@ impl DeadLetterWriter {
                 batch = BatchBuilder::new(Compression::Zstd, None);
             }
             batch.push(with.cx.wall(), &payload);
+            attempt.uncopied += i64::from(is_uncopied);
         }
-        self.records(id).truncate(batch.records() as usize);
+        attempt.records.truncate(batch.records() as usize);
         let batch = batch.finish(Identity::NONE);
         if batch.header().bytes as usize > destination.batch_bytes_max {
             return Err(format!(
@@ -263,7 +290,7 @@ impl DeadLetterWriter {
             "the group has no errors.deadletterqueue.topic.name any more; set it again, or reset \
              the group's offsets",
         )?;
-        name::validate(topic)?;
+        name::validate(topic).map_err(|why| why.escape_debug().to_string())?;
         let prefix = with.cx.property(image, keys::ERRORS_DEADLETTERQUEUE_TOPIC_NAME_PREFIX);
         if !topic.starts_with(&prefix) {
             return Err(format!(
@@ -308,7 +335,8 @@ impl DeadLetterWriter {
         let Some(id) = self.calls.take(call) else { return };
         self.step(with, &id, |this, with| {
             let Ok(Response::Produce(response)) = outcome else {
-                return Err("the leader of the dead-letter topic does not respond".to_owned());
+                let why = "the leader of the dead-letter topic does not respond, or a produce quota delays this broker";
+                return Err(why.to_owned());
             };
             let mut results = response.responses.iter().flat_map(|it| &it.partition_responses);
             let code = results.next().ok_or("the produce response is empty")?.error_code;
@@ -323,8 +351,9 @@ impl DeadLetterWriter {
 
     fn finish(&mut self, cx: &mut Context, id: &AttemptId) {
         let written = std::mem::take(self.records(id));
+        let uncopied = self.attempt(id).uncopied;
         self.remove(cx, &id.0);
-        self.ended.push_back((id.0.clone(), written));
+        self.ended.push_back(Ended { key: id.0.clone(), written, uncopied });
     }
 
     fn back_off(&mut self, with: &mut Components<'_>, id: &AttemptId, why: &str) {
@@ -344,10 +373,13 @@ impl DeadLetterWriter {
         {
             let message = format!(
                 "share group {:?} cannot write the dead letters of {source}, and holds back their \
-                 records: {}",
-                key.group,
-                why.escape_debug()
+                 records: {why}",
+                key.group
             );
+            // The alert names only one.
+            if !self.stuck.is_empty() && !self.stuck.contains_key(key) {
+                with.cx.warn(message.clone());
+            }
             self.stuck.insert(key.clone(), message);
             self.update_alert(with.cx);
         }
@@ -370,7 +402,7 @@ impl DeadLetterWriter {
             let (_, id) = self.backoffs.pop_first().expect("it has a first");
             if self.is_current(&id) {
                 self.attempts.remove(&id.0);
-                self.ended.push_back((id.0, Vec::new()));
+                self.ended.push_back(Ended { key: id.0, written: Vec::new(), uncopied: 0 });
             }
         }
     }
@@ -422,7 +454,8 @@ fn copy(
             let record = record.map_err(unreadable)?;
             bytes += record.payload.bytes_max();
             if wanted.binary_search_by_key(&record.offset, |it| it.offset).is_ok() {
-                copies.insert(record.offset, record.payload);
+                let is_transactional = header.is_transactional();
+                copies.insert(record.offset, Copied { payload: record.payload, is_transactional });
             }
         }
         if bytes >= COPY_BYTES {

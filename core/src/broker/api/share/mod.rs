@@ -36,6 +36,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{CallId, ConnId, Ticket};
 use klamm_protocol::request::Token;
+use klamm_protocol::wire::api::klamm::{ResumeDeadLettersRequest, ResumeDeadLettersResponse};
 use klamm_protocol::wire::api::share_fetch::PartitionData;
 use partitions::{Event, Fetched, SharePartitions};
 use request::{CLOSE, Reply};
@@ -279,6 +280,23 @@ impl ShareHandler {
         outcome: CallOutcome,
     ) {
         self.partitions.dead_letters_mut().on_response(with, call, outcome);
+    }
+
+    pub(crate) fn resume_dead_letters(
+        &mut self,
+        with: &mut Components<'_>,
+        request: ResumeDeadLettersRequest,
+    ) -> ResumeDeadLettersResponse {
+        for partition in request.partitions {
+            let id = PartitionId { topic: partition.topic_id, index: partition.partition_index };
+            let settings = self.config.of(with.image().group_config(&partition.group_id));
+            self.partitions.resume(
+                with,
+                &ShareKey { id, group: partition.group_id.into() },
+                &settings,
+            );
+        }
+        ResumeDeadLettersResponse::default()
     }
 
     /// A dead-letter topic to create.

@@ -6,13 +6,15 @@
 //!                          └──► Failed ──fetch reports it──► Unloaded
 //! ```
 //!
+//! The coordinator also has it loaded without a fetch, while it has records that are archiving.
+//!
 //! A share partition has one write in flight, which carries its whole state. Changes that are made
 //! meanwhile share the next one. Dead letters follow the write that stores their records as
 //! archiving, so a leader that is fenced writes no more of them.
 
 use super::Components;
 use super::counts::GroupCounts;
-use super::dead_letters::DeadLetterWriter;
+use super::dead_letters::{DeadLetterWriter, Ended};
 use super::read::{Acquirer, Read};
 use crate::broker::context::{Deadline, Operations, StoreOutcome, earliest};
 use crate::broker::coordination::Requester;
@@ -98,6 +100,8 @@ struct Entry {
     /// Those of the latest request.
     settings: ShareSettings,
     phase: Phase,
+    /// The coordinator has asked for it, so a load continues without sessions.
+    is_resumed: bool,
     /// What is accounted for in `SharePartitions`.
     expiry: Option<Instant>,
     records: usize,
@@ -150,12 +154,13 @@ impl SharePartitions {
 
     /// Ends or runs one attempt to write dead letters. Returns whether there was one.
     pub(super) fn continue_dead_letters(&mut self, with: &mut Components<'_>) -> bool {
-        let Some((key, written)) = self.dead_letters.poll_ended() else {
+        let Some(Ended { key, written, uncopied }) = self.dead_letters.poll_ended() else {
             return self.dead_letters.run_next(with);
         };
         if let Some(Entry { phase: Phase::Active(active), .. }) = self.entries.get_mut(&key) {
             active.window.archive(&written);
         }
+        self.counts.add_uncopied(with.cx, &key.group, uncopied);
         self.on_changed(with, &key);
         true
     }
@@ -163,18 +168,33 @@ impl SharePartitions {
     /// An idle share partition is loaded again. Its group may have been reset or deleted while a
     /// former member kept its session.
     pub(super) fn join(&mut self, key: ShareKey, holder: Holder, settings: &ShareSettings) {
-        let new = Entry {
-            sessions: VecDeque::new(),
-            settings: *settings,
-            phase: Phase::Unloaded,
-            expiry: None,
-            records: 0,
-        };
-        let entry = self.entries.entry(key).or_insert(new);
+        let entry = self.entries.entry(key).or_insert_with(|| Entry::new(settings));
         entry.sessions.push_back(holder);
         if matches!(&entry.phase, Phase::Active(active) if active.is_idle()) {
             entry.phase = Phase::Unloaded;
         }
+    }
+
+    /// Continues the dead letters of a share partition, if this broker leads it.
+    pub(super) fn resume(
+        &mut self,
+        with: &mut Components<'_>,
+        key: &ShareKey,
+        settings: &ShareSettings,
+    ) {
+        let Ok(epoch) = leader(with, key.id).map(|leader| leader.epoch) else { return };
+        let entry = self.entries.entry(key.clone()).or_insert_with(|| Entry::new(settings));
+        entry.is_resumed = true;
+        match &mut entry.phase {
+            Phase::Unloaded | Phase::Failed(_) => {
+                probe!("a share partition is loaded for its dead letters");
+                self.last_load += 1;
+                entry.load_state(with, key, epoch, self.last_load);
+            }
+            Phase::Loading(..) => {}
+            Phase::Active(active) => active.window.reach_archiving(settings),
+        }
+        self.settle(with, key);
     }
 
     pub(super) fn leave(
@@ -242,8 +262,7 @@ impl SharePartitions {
             }
             Phase::Unloaded => {
                 self.last_load += 1;
-                entry.phase = Phase::Loading(epoch, self.last_load);
-                submit(with, key, StateOp::Read(epoch));
+                entry.load_state(with, key, epoch, self.last_load);
                 return Ok(Fetched::Nothing);
             }
         };
@@ -360,6 +379,10 @@ impl SharePartitions {
         match (&mut entry.phase, result) {
             (Phase::Loading(..), Ok(state)) if state.start >= Offset::ZERO => {
                 entry.activate(state.epoch, Window::new(state.start, &state.batches))
+            }
+            // Only a member's fetch chooses a start offset.
+            (Phase::Loading(..), Ok(_)) if entry.sessions.is_empty() => {
+                entry.phase = Phase::Unloaded
             }
             (&mut Phase::Loading(_, load), Ok(state)) => {
                 if let Some((ticket, high)) = entry.reset_start(with, key.id, state.epoch) {
@@ -539,7 +562,8 @@ impl SharePartitions {
             self.expiries.extend(expiry.map(|at| (at, key.clone())));
         }
         self.records = self.records + records - std::mem::replace(&mut entry.records, records);
-        if entry.sessions.is_empty() && expiry.is_none() && !is_writing {
+        let is_resuming = entry.is_resumed && matches!(entry.phase, Phase::Loading(..));
+        if entry.sessions.is_empty() && expiry.is_none() && !is_writing && !is_resuming {
             self.records -= records;
             self.entries.remove(key);
             with.persister.cancel(&Requester::Partition(key.clone()));
@@ -558,6 +582,28 @@ impl Phase {
 }
 
 impl Entry {
+    fn new(settings: &ShareSettings) -> Self {
+        Self {
+            sessions: VecDeque::new(),
+            settings: *settings,
+            phase: Phase::Unloaded,
+            is_resumed: false,
+            expiry: None,
+            records: 0,
+        }
+    }
+
+    fn load_state(
+        &mut self,
+        with: &mut Components<'_>,
+        key: &ShareKey,
+        epoch: LeaderEpoch,
+        load: u64,
+    ) {
+        self.phase = Phase::Loading(epoch, load);
+        submit(with, key, StateOp::Read(epoch));
+    }
+
     /// Chooses the start offset of a share partition that has none, by `share.auto.offset.reset`.
     /// If that takes a search by time, returns its ticket and the high watermark.
     fn reset_start(
@@ -610,9 +656,10 @@ impl Entry {
 
     /// A new start offset is stored before anything is delivered. Otherwise the next leader would
     /// choose a later one, and skip records.
-    fn activate(&mut self, state_epoch: i32, window: Window) {
+    fn activate(&mut self, state_epoch: i32, mut window: Window) {
         let Phase::Loading(leader_epoch, load) = self.phase else { return };
         let (needed, waits) = (window.changes(), VecDeque::new());
+        window.reach_archiving(&self.settings);
         let active = Active {
             load,
             leader_epoch,

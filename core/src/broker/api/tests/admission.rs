@@ -15,7 +15,7 @@ use klamm_protocol::wire::api::create_topics::{
 };
 use klamm_protocol::wire::api::klamm::{
     DescribeCompactionResponse, FetchProducerStateResponse, ReportHealthResponse,
-    ReportLogEndsResponse,
+    ReportLogEndsResponse, ResumeDeadLettersResponse,
 };
 use klamm_protocol::wire::api::metadata::MetadataRequest;
 use klamm_protocol::{Request, RequestHeader, Response};
@@ -95,7 +95,7 @@ fn a_node_that_is_not_the_active_controller_forwards_clients_and_rejects_nodes()
 #[test]
 fn own_apis_are_denied_to_a_client_without_cluster_action() {
     let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-    let cases: [(u16, Request, Response); 4] = [
+    let cases: [(u16, Request, Response); 5] = [
         (
             1,
             Request::ReportHealth(Default::default()),
@@ -115,6 +115,11 @@ fn own_apis_are_denied_to_a_client_without_cluster_action() {
             0,
             Request::FetchProducerState(Default::default()),
             FetchProducerStateResponse { error_code, ..Default::default() }.into(),
+        ),
+        (
+            0,
+            Request::ResumeDeadLetters(Default::default()),
+            ResumeDeadLettersResponse { error_code }.into(),
         ),
     ];
     for (listener, request, denial) in cases {

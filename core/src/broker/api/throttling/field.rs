@@ -36,6 +36,6 @@ fn of_response(response: &mut Response) -> Option<&mut i32> {
     ], without [
         Vote BeginQuorumEpoch EndQuorumEpoch DescribeQuorum Envelope SaslHandshake SaslAuthenticate WriteTxnMarkers InitializeShareGroupState
         ReadShareGroupState WriteShareGroupState DeleteShareGroupState ReadShareGroupStateSummary
-        ReportHealth ReportLogEnds DescribeCompaction FetchProducerState
+        ReportHealth ReportLogEnds DescribeCompaction FetchProducerState ResumeDeadLetters
     ])
 }
