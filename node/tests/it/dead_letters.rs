@@ -128,6 +128,32 @@ async fn a_deleted_record_is_sent_back_from_its_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn records_of_any_size_fit_into_their_topic_again() {
+    let input = format!("{}b:{}\nc:3\n", "a:1\n".repeat(40), "x".repeat(5000));
+    let node = Node::with_dead_letters("redrive-sizes", false, &input).await;
+    let before = node.jobs();
+    node.run("topic configure jobs --set max.message.bytes=90").unwrap();
+    let error = node.run("group redrive workers").unwrap_err();
+    assert!(error.contains("cannot send offset 40 of jobs-0, because it exceeds"), "{error}");
+    node.run("topic configure jobs --set max.message.bytes=200").unwrap();
+    node.run("group redrive workers").unwrap();
+    assert_eq!(node.jobs(), [before.clone(), before].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_stops_before_a_doubtful_record_until_it_is_forced_or_skipped() {
+    for (flag, count) in [("--force", 4), ("--skip", 2)] {
+        let node = Node::with_dead_letters(&format!("redrive{flag}"), true, "a:1\nb:2\n").await;
+        node.run("topic configure jobs --set cleanup.policy=compact").unwrap();
+        let error = node.run("group redrive workers").unwrap_err();
+        assert!(error.contains("stopped at offset 0 of dlq.workers-0"), "{error}");
+        assert_eq!(node.run(&format!("group redrive workers {flag}")).is_ok(), flag == "--force");
+        assert!(node.run("group redrive workers --force").unwrap().contains("sent 0 record(s)"));
+        assert_eq!(node.jobs().len(), count);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_record_of_a_new_topic_with_the_same_name_is_not_sent_back() {
     let node = Node::with_dead_letters("redrive-recreated", false, "a:1\n").await;
     for line in [

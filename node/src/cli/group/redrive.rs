@@ -3,48 +3,46 @@
 //! Each transaction holds some records, and the offset of their dead letters in a consumer group of
 //! its own. So a run that is interrupted or repeated handles no dead letter twice.
 
-use super::{describe, share};
-use crate::cli::ask::{accept, leader, refusal};
+mod fetch;
+mod sources;
+mod writer;
+
+use super::{describe, reset, share};
 use crate::cli::configs::{self, GROUP};
 use crate::cli::confirm::{self, Confirm};
+use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::{self, Offsets};
 use crate::cli::output::{outln, printable};
-use crate::cli::produce::seed;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
-use klamm_client::GroupOffsets;
-use klamm_client::io::Common;
-use klamm_client::producer::transactional::{
-    self, Command, Event, TransactionError, TransactionalProducer,
-};
-use klamm_client::producer::{self, NewRecord, Token};
-use klamm_config::group_keys::ERRORS_DEADLETTERQUEUE_TOPIC_NAME;
+use fetch::fetch;
+use klamm_client::producer::{NewRecord, Token};
+use klamm_config::group_keys::{ERRORS_DEADLETTERQUEUE_TOPIC_NAME, SHARE_ISOLATION_LEVEL};
 use klamm_net::client::admin::Admin;
-use klamm_net::client::driver::Client;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, Uuid};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::fetch::{
-    AbortedTransaction, FetchPartition, FetchRequest, FetchTopic,
-};
-use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{Payload, Records};
+use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::records::dead_letter::DeadLetter;
-use klamm_protocol::wire::structure::PLAIN_BYTES_MAX;
-use klamm_sys::clock::Clock;
-use std::collections::{BTreeMap, BTreeSet};
+use sources::{Obstacle, Sources};
+use std::collections::BTreeSet;
+use writer::Writer;
 
-const FETCH_BYTES: i32 = 1 << 20;
-/// Long enough for a download from the bucket.
-const FETCH_WAIT_MS: i32 = 10_000;
 /// A transaction ends with the record that exceeds this.
 const TRANSACTION_BYTES: usize = 8 << 20;
+/// A century. If the positions expired, the next run would send every record again.
+const POSITION_RETENTION_MS: i64 = 100 * 365 * 86_400_000;
 
 #[derive(Debug, Args)]
 pub(super) struct Redrive {
     /// Group id
     #[arg(value_parser = crate::cli::ask::group_id)]
     group: String,
+    /// Also send records to compacted topics, and copies that their source does not confirm
+    #[arg(long)]
+    force: bool,
+    /// Skip a record that cannot be sent now, instead of stopping before it
+    #[arg(long)]
+    skip: bool,
     #[command(flatten)]
     confirm: Confirm,
 }
@@ -66,34 +64,62 @@ impl Redrive {
         let (starts, ends) = offsets::bounds(admin, &parts).await?;
 
         let id = format!("klamm.redrive.{}", self.group);
-        let count = offsets::distance(&positions(admin, &id, &starts).await?, &ends);
-        let warning = format!(
+        let positions = advance(admin, &id, &starts).await?;
+        let count = offsets::distance(&positions, &ends);
+        if count == 0 {
+            outln!("sent 0 record(s) back to their source partitions");
+            return Ok(());
+        }
+        let mut warnings = vec![format!(
             "{name}: this appends {} of {} to their source partitions, where every group reads \
              them again",
             confirm::records(Some(count)),
             printable(topic)
-        );
-        if count > 0 && !self.confirm.approve(&[warning])? {
+        )];
+        if configs::value(&described, SHARE_ISOLATION_LEVEL.name) != Some("read_committed") {
+            warnings.push(format!(
+                "{name}: if this is interrupted, the group gets some records twice, unless it has \
+                 share.isolation.level=read_committed"
+            ));
+        }
+        let sources = Sources::new(admin, found.starts, self.force).await?;
+        if !self.confirm.approve(&warnings)? {
             return Ok(());
         }
-        let mut run = Run::new(admin, self.group, id, found.starts);
-        if count > 0 {
-            run.begin().await?;
+        let mut run = Run {
+            writer: Writer::start(admin, &id, &sources, Compression::None).await?,
             // An earlier run's last transaction has ended only now.
-            for (part, from) in positions(admin, &run.id, &starts).await? {
-                run.send_back(admin, &part, from, ends[&part]).await?;
-            }
+            positions: advance(admin, &id, &positions).await?,
+            group: self.group,
+            id,
+            sources,
+            skips: self.skip,
+            seen: BTreeSet::new(),
+            sent: 0,
+            skipped: 0,
+            problems: Vec::new(),
+        };
+        for (part, end) in &ends {
+            run.send_back(admin, part, *end).await?;
         }
         outln!("sent {} record(s) back to their source partitions", run.sent);
+        // A transaction cannot set the retention of its offsets.
+        let (at, positions) =
+            (admin.coordinator(&run.id).await?, advance(admin, &run.id, &run.positions).await?);
+        reset::commit(admin, &at, &run.id, &positions, Some(POSITION_RETENTION_MS)).await?;
         if run.skipped > 0 {
-            bail!("skipped {} dead letter(s), which stay in {}", run.skipped, printable(topic));
+            run.problems.push(format!(
+                "skipped {} dead letter(s), which stay in {}",
+                run.skipped,
+                printable(topic)
+            ));
         }
-        Ok(())
+        fail_if_any(&run.problems)
     }
 }
 
-/// Where the dead letters begin that no run has seen.
-async fn positions(admin: &mut Admin, id: &str, starts: &Offsets) -> Result<Offsets> {
+/// Where the dead letters from `starts` on begin that no run has handled.
+async fn advance(admin: &mut Admin, id: &str, starts: &Offsets) -> Result<Offsets> {
     let committed = describe::find_committed(admin, id).await?;
     let position = |part, start: Offset| committed.get(part).map_or(start, |at| start.max(*at));
     Ok(starts.iter().map(|(part, start)| (part.clone(), position(part, *start))).collect())
@@ -103,251 +129,124 @@ struct Run {
     group: String,
     /// The transactional id, and the id of the consumer group.
     id: String,
-    /// The partitions that the group consumes. Anyone who may write to the dead-letter topic could
-    /// name others.
-    sources: Offsets,
-    producer: Client<TransactionalProducer>,
+    sources: Sources,
+    skips: bool,
+    writer: Writer,
+    positions: Offsets,
     /// A broker that retries can write a dead letter twice.
     seen: BTreeSet<(TopicPartition, Option<Uuid>, Offset)>,
-    /// The latest fetch from a source partition.
-    cache: Option<(TopicPartition, Fetched)>,
     sent: usize,
     skipped: usize,
+    problems: Vec<String>,
+}
+
+/// What a transaction takes of the dead letters of one fetch.
+struct Selection {
+    records: Vec<NewRecord>,
+    /// The dead letter before which it ends, and why.
+    cut: Option<(Offset, Cut)>,
+}
+
+enum Cut {
+    Full,
+    NeedsCodec(Compression),
+    Stopped(String),
 }
 
 impl Run {
-    fn new(admin: &Admin, group: String, id: String, sources: Offsets) -> Self {
-        let config = producer::Config {
-            // A record may fit into its topic only when it is compressed.
-            compression: Compression::Gzip,
-            max_request_size: PLAIN_BYTES_MAX,
-            buffer_memory: 2 * PLAIN_BYTES_MAX,
-            ..producer::Config::new(Common::new(admin.bootstrap().to_vec()))
-        };
-        let machine = TransactionalProducer::new(transactional::Config::new(config, &id), seed());
-        let connector = admin.connector().clone();
-        let producer = Client::with_connector(machine, Clock::new(), "klamm-redrive", connector);
-        Self {
-            group,
-            id,
-            sources,
-            producer,
-            seen: BTreeSet::new(),
-            cache: None,
-            sent: 0,
-            skipped: 0,
-        }
-    }
-
-    async fn begin(&mut self) -> Result<()> {
-        if let Event::Failed(code) = self.producer.event().await {
-            return Err(refusal(
-                &format!("cannot begin a transaction as `{}`", self.id),
-                code,
-                None,
-            ));
-        }
-        Ok(())
-    }
-
-    /// Handles the dead letters in a range of one partition of the dead-letter topic.
+    /// Handles the dead letters of one partition of the dead-letter topic, up to `end`.
     async fn send_back(
         &mut self,
         admin: &mut Admin,
         part: &TopicPartition,
-        mut from: Offset,
         end: Offset,
     ) -> Result<()> {
-        while from < end {
-            let mut fetched = fetch(admin, part, from).await?;
+        while self.positions[part] < end {
+            let from = self.positions[part];
+            let fetched = fetch(admin, part, from).await?;
             if fetched.next == from {
                 bail!("{part} has no record at offset {from} any more; run the command again");
             }
-            fetched.records.retain(|offset, _| *offset < end);
-            from = fetched.next.min(end);
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            for (offset, payload) in fetched.records {
-                if bytes > TRANSACTION_BYTES {
-                    from = offset;
+            let records = fetched.records.into_iter().filter(|(offset, _)| *offset < end);
+            let letters =
+                records.filter_map(|(offset, it)| Some((offset, DeadLetter::decode(it)?)));
+            let Selection { records, cut } = self.select(admin, letters.collect()).await?;
+            let next = cut.as_ref().map_or(fetched.next.min(end), |(offset, _)| *offset);
+            let (count, topics) = (records.len(), topics_of(&records));
+            let offsets = Offsets::from([(part.clone(), next)]);
+            self.writer.commit(&self.id, records, offsets).await.map_err(|error| {
+                anyhow!(
+                    "stopped after {} record(s), at offset {from} of {part}, writing to [{topics}]: \
+                     {error}; the next run continues there",
+                    self.sent
+                )
+            })?;
+            self.sent += count;
+            self.positions.insert(part.clone(), next);
+            match cut {
+                None | Some((_, Cut::Full)) => {}
+                Some((_, Cut::NeedsCodec(codec))) => {
+                    self.writer = Writer::start(admin, &self.id, &self.sources, codec).await?;
+                    // Another run may have had the transactional id in between.
+                    self.positions = advance(admin, &self.id, &self.positions).await?;
+                }
+                Some((offset, Cut::Stopped(why))) => {
+                    self.problems.push(format!("stopped at offset {offset} of {part}: {why}"));
                     break;
                 }
-                if let Some(record) = self.resolve(admin, payload).await? {
-                    bytes += record.payload.bytes_max();
-                    records.push(record);
-                }
             }
-            self.commit(records, Offsets::from([(part.clone(), from)])).await?;
         }
         Ok(())
     }
 
-    /// The record to send for a record of the dead-letter topic, if there is one.
-    async fn resolve(&mut self, admin: &mut Admin, payload: Payload) -> Result<Option<NewRecord>> {
-        let Some(letter) = DeadLetter::decode(payload).filter(|it| it.group == self.group) else {
-            return Ok(None);
-        };
-        if !self.seen.insert((letter.source.clone(), letter.topic_id, letter.offset)) {
-            return Ok(None);
-        }
-        let payload = self.find_record(admin, &letter).await?;
-        let DeadLetter { source, offset, .. } = letter;
-        if let Err(why) = payload {
-            let source = printable(&source.to_string());
-            eprintln!("klamm: warning: skipping offset {offset} of {source}: {why}");
-            self.skipped += 1;
-        }
-        Ok(payload.ok().map(|payload| NewRecord {
-            token: Token(0),
-            topic: source.topic,
-            partition: Some(source.partition),
-            timestamp: None,
-            payload,
-        }))
-    }
-
-    /// The inner error says why no later run could send the record either. The source is read even
-    /// if there is a copy: only it shows an abort, and Kafka's copies have no headers.
-    async fn find_record(
+    async fn select(
         &mut self,
         admin: &mut Admin,
-        letter: &DeadLetter,
-    ) -> Result<Result<Payload, &'static str>> {
-        if !self.sources.contains_key(&letter.source) {
-            // Offsets are also missing if their topic may not be described.
-            let metadata = admin.metadata(Some(&[letter.source.topic.to_string()])).await?;
-            let denied = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
-            if metadata.topics.iter().any(|topic| topic.error_code == denied) {
-                return Err(refusal(&letter.source.to_string(), denied, None));
+        letters: Vec<(Offset, DeadLetter)>,
+    ) -> Result<Selection> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for (at, letter) in letters {
+            let identity = (letter.source.clone(), letter.topic_id, letter.offset);
+            if letter.group != self.group || self.seen.contains(&identity) {
+                continue;
             }
-            return Ok(Err("the group has no offset in that partition"));
+            let record =
+                format!("offset {} of {}", letter.offset, printable(&letter.source.to_string()));
+            let cut = match self.sources.judge(admin, &letter).await? {
+                Ok(_) if bytes > TRANSACTION_BYTES => Cut::Full,
+                Ok((_, codec)) if codec != self.writer.codec => Cut::NeedsCodec(codec),
+                Ok((payload, _)) => {
+                    bytes += payload.bytes_max();
+                    let (topic, partition) = (letter.source.topic, Some(letter.source.partition));
+                    records.push(NewRecord {
+                        token: Token(0),
+                        topic,
+                        partition,
+                        timestamp: None,
+                        payload,
+                    });
+                    self.seen.insert(identity);
+                    continue;
+                }
+                Err(Obstacle::Doubt(why)) if !self.skips => Cut::Stopped(format!(
+                    "not sending {record}, because {why}; use --force or --skip"
+                )),
+                Err(Obstacle::Temporary(why)) if !self.skips => Cut::Stopped(format!(
+                    "cannot send {record}, because {why}; change that, or use --skip"
+                )),
+                Err(Obstacle::Final(why) | Obstacle::Doubt(why) | Obstacle::Temporary(why)) => {
+                    eprintln!("klamm: warning: skipping {record}: {why}");
+                    self.skipped += 1;
+                    continue;
+                }
+            };
+            return Ok(Selection { records, cut: Some((at, cut)) });
         }
-        let is_usable = |(part, fetched): &(TopicPartition, Fetched)| {
-            *part == letter.source && fetched.records.contains_key(&letter.offset)
-        };
-        let cached = match self.cache.take().filter(is_usable) {
-            Some(cached) => cached,
-            None => (letter.source.clone(), fetch(admin, &letter.source, letter.offset).await?),
-        };
-        let (_, fetched) = self.cache.insert(cached);
-        // A new topic with the same name has other records.
-        let is_same_topic = letter.topic_id.is_none_or(|id| id == fetched.topic_id);
-        if is_same_topic && fetched.aborted.contains(&letter.offset) {
-            return Ok(Err("its transaction was aborted"));
-        }
-        let is_copied = |it: &Payload, copy: &Payload| it.key == copy.key && it.value == copy.value;
-        let original = fetched.records.get(&letter.offset).filter(|it| {
-            is_same_topic && letter.copy.as_ref().is_none_or(|copy| is_copied(it, copy))
-        });
-        let record = original.or(letter.copy.as_ref()).cloned();
-        Ok(record.ok_or("the record is deleted, and its dead letter has no copy"))
-    }
-
-    async fn commit(&mut self, records: Vec<NewRecord>, offsets: Offsets) -> Result<()> {
-        let count = records.len();
-        for record in records {
-            self.producer.tell(Command::Send(record));
-        }
-        let failed = |error: TransactionError| {
-            anyhow!("stopped after {} record(s): {error}; run the command again", self.sent)
-        };
-        // A rejected record is not part of the transaction, which would commit without it.
-        while let Some(event) = self.producer.take_event() {
-            if let Event::Records(producer::Event::Rejected { why, .. }) = event {
-                return Err(failed(TransactionError::Aborted(why)));
-            }
-        }
-        self.producer.tell(Command::Commit(Some(GroupOffsets {
-            group: self.id.clone(),
-            member: String::new(),
-            instance: None,
-            generation: -1,
-            offsets,
-        })));
-        loop {
-            match self.producer.event().await {
-                Event::Ended(outcome) => break outcome.map_err(failed)?,
-                Event::Failed(code) => return Err(failed(TransactionError::Fatal(code))),
-                Event::Ready | Event::Records(_) => {}
-            }
-        }
-        self.sent += count;
-        Ok(())
+        Ok(Selection { records, cut: None })
     }
 }
 
-struct Fetched {
-    topic_id: Uuid,
-    records: BTreeMap<Offset, Payload>,
-    /// The offsets of aborted records, which `records` lacks.
-    aborted: BTreeSet<Offset>,
-    /// The offset to fetch next.
-    next: Offset,
-}
-
-/// Some stable records from `from` on. There are none if that is outside the log.
-async fn fetch(admin: &mut Admin, part: &TopicPartition, from: Offset) -> Result<Fetched> {
-    let metadata = admin.metadata(Some(&[part.topic.to_string()])).await?;
-    let at = leader(&metadata, part)?;
-    let partitions = vec![FetchPartition {
-        partition: part.partition,
-        fetch_offset: from,
-        partition_max_bytes: FETCH_BYTES,
-        ..Default::default()
-    }];
-    let request = FetchRequest {
-        max_wait_ms: FETCH_WAIT_MS,
-        min_bytes: 1,
-        isolation_level: 1,
-        max_bytes: FETCH_BYTES,
-        topics: vec![FetchTopic {
-            topic: part.topic.to_string(),
-            partitions,
-            ..Default::default()
-        }],
-        ..Default::default()
-    };
-    let what = format!("cannot read {part} at offset {from}");
-    let response = admin.call_at(&at, request, 12).await?;
-    let mut all = response.responses.into_iter().flat_map(|topic| topic.partitions);
-    let data = all.next().with_context(|| format!("{what}: the response is empty"))?;
-    let topic_id = metadata.topics.first().map_or(Uuid::ZERO, |topic| topic.topic_id);
-    let mut fetched =
-        Fetched { topic_id, records: BTreeMap::new(), aborted: BTreeSet::new(), next: from };
-    if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-        return Ok(fetched);
-    }
-    accept(&what, data.error_code, None)?;
-    let bytes = data.records.and_then(|records| records.bytes()).unwrap_or_default();
-    let (batches, _) = Batch::readable(&bytes);
-    if batches.is_empty() && from < data.high_watermark {
-        bail!("{what}: it may be in an open transaction; run the command again");
-    }
-    let mut plain_bytes = 0;
-    let mut aborts = data.aborted_transactions.unwrap_or_default();
-    for batch in batches {
-        if plain_bytes > TRANSACTION_BYTES {
-            break;
-        }
-        let header = batch.header();
-        fetched.next = header.next_offset();
-        let has_begun = |txn: &AbortedTransaction| {
-            txn.producer_id == header.producer_id && txn.first_offset <= header.base_offset
-        };
-        if header.is_control() {
-            aborts.retain(|txn| !has_begun(txn));
-            continue;
-        }
-        let is_aborted = header.is_transactional() && aborts.iter().any(has_begun);
-        let records =
-            Records::of(&batch, PLAIN_BYTES_MAX).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        for record in records.map_err(|_| anyhow!("{what}: a batch cannot be decoded"))? {
-            plain_bytes += record.payload.bytes_max();
-            if is_aborted {
-                fetched.aborted.insert(record.offset);
-            } else if record.offset >= from {
-                fetched.records.insert(record.offset, record.payload);
-            }
-        }
-    }
-    Ok(fetched)
+fn topics_of(records: &[NewRecord]) -> String {
+    let topics: BTreeSet<&str> = records.iter().map(|record| &*record.topic).collect();
+    Vec::from_iter(topics).join(", ")
 }
