@@ -250,7 +250,7 @@ fn a_dead_letter_is_written_after_a_crash_without_a_fetch() {
         queue.wait(3);
         assert_eq!((queue.letters(), queue.alerts()), (vec![(1, !deletes)], vec![]));
         assert_eq!(queue.gauges().counts.discarded, i64::from(deletes));
-        assert_eq!(queue.has_logged("1 dead letter(s) without a copy"), deletes);
+        assert_eq!(queue.has_logged("dead letters without a copy"), deletes);
         assert_eq!(queue.bench.produce("t", 0, 1), E::NONE);
         assert_eq!(queue.fetch(&[]), [3]);
     }

@@ -8,6 +8,7 @@ use super::shard::Shard;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::probe;
 use klamm_protocol::time::Now;
+use klamm_protocol::wire::records::dead_letter::REDRIVE_GROUP_PREFIX;
 use std::time::Duration;
 
 /// The minimum interval between expiration checks, and the pause after a full append of one.
@@ -57,8 +58,9 @@ impl Coordinator {
         let entry = groups.get_mut(group).expect("the caller found it");
         entry.on_expiration_check(now.wall);
         let base = entry.expiration_base();
-        let mut expired =
-            entry.offsets.expired(&entry.group, base, self.config.retention, earliest);
+        let is_redrive = group.starts_with(REDRIVE_GROUP_PREFIX);
+        let retention = if is_redrive { Duration::MAX } else { self.config.retention };
+        let mut expired = entry.offsets.expired(&entry.group, base, retention, earliest);
         // The tombstone would also delete the pending offset.
         expired.retain(|(topic, partition)| !pending.contains(group, topic, *partition));
         let offsets = entry.offsets.len();

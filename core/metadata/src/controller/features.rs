@@ -83,7 +83,8 @@ pub(crate) const TIERED_START: (&str, i16, i16) = ("klamm.tiered.start", 0, 1);
 pub const LOG_CONFLICTS: (&str, i16, i16) = ("klamm.conflicts", 0, 1);
 
 /// Announced like `SECURITY_RECORDS`: the node serves klamm's own APIs (docs/internals/adr/0038).
-pub const OWN_APIS: (&str, i16, i16) = ("klamm.apis", 0, 1);
+/// Level 2 adds `ResumeDeadLetters`.
+pub const OWN_APIS: (&str, i16, i16) = ("klamm.apis", 0, 2);
 
 /// Announced in a broker's registration, and never finalized: as leader, the broker sends a
 /// partition's producer state to a follower that asks for it.

@@ -3,9 +3,9 @@
 
 use crate::broker::context::{CONTROL_TIMEOUT, Calls, Context, broker_peer};
 use crate::broker::io::Lane;
-use crate::broker::legacy::has_own_apis;
 use klamm_coordinator::share::ShareKey;
 use klamm_metadata::controller::Image;
+use klamm_metadata::controller::features::OWN_APIS;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, CallId};
 use klamm_protocol::wire::api::klamm::{ArchivingPartition, ResumeDeadLettersRequest};
@@ -27,7 +27,7 @@ impl DeadLetterResumer {
         let mut by_leader = SortedMap::<BrokerId, Vec<ArchivingPartition>>::new();
         for ShareKey { id, group } in keys {
             let leader = image.partition(*id).and_then(|partition| partition.leader);
-            let Some(leader) = leader.filter(|leader| has_own_apis(image, *leader)) else {
+            let Some(leader) = leader.filter(|leader| serves_request(image, *leader)) else {
                 continue;
             };
             by_leader.entry(leader).or_default().push(ArchivingPartition {
@@ -53,4 +53,9 @@ impl DeadLetterResumer {
     pub(crate) fn on_response(&mut self, call: CallId) {
         self.calls.take(call);
     }
+}
+
+fn serves_request(image: &Image, broker: BrokerId) -> bool {
+    let levels = image.brokers().get(&broker).and_then(|it| it.features.get(OWN_APIS.0));
+    levels.is_some_and(|(_, max)| *max >= 2)
 }

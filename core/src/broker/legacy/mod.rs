@@ -65,11 +65,9 @@ pub(super) fn for_broker(
     broker: BrokerId,
     request: impl Into<Request>,
 ) -> Request {
-    downgrade_request(cx, image, request.into(), has_own_apis(image, broker))
-}
-
-pub(super) fn has_own_apis(image: &Image, broker: BrokerId) -> bool {
-    image.brokers().get(&broker).is_some_and(|it| it.features.contains_key(OWN_APIS.0))
+    let registration = image.brokers().get(&broker);
+    let has_own_apis = registration.is_some_and(|it| it.features.contains_key(OWN_APIS.0));
+    downgrade_request(cx, image, request.into(), has_own_apis)
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others have one encoding")]

@@ -7,7 +7,7 @@ mod fetch;
 mod sources;
 mod writer;
 
-use super::{describe, reset, share};
+use super::{describe, share};
 use crate::cli::configs::{self, GROUP};
 use crate::cli::confirm::{self, Confirm};
 use crate::cli::failure::fail_if_any;
@@ -22,15 +22,13 @@ use klamm_net::client::admin::Admin;
 use klamm_protocol::id::{Offset, Uuid};
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::records::dead_letter::DeadLetter;
+use klamm_protocol::wire::records::dead_letter::{DeadLetter, REDRIVE_GROUP_PREFIX};
 use sources::{Obstacle, Sources};
 use std::collections::BTreeSet;
 use writer::Writer;
 
 /// A transaction ends with the record that exceeds this.
 const TRANSACTION_BYTES: usize = 8 << 20;
-/// A century. If the positions expired, the next run would send every record again.
-const POSITION_RETENTION_MS: i64 = 100 * 365 * 86_400_000;
 
 #[derive(Debug, Args)]
 pub(super) struct Redrive {
@@ -63,7 +61,7 @@ impl Redrive {
         let parts = offsets::partitions(admin, topic).await?;
         let (starts, ends) = offsets::bounds(admin, &parts).await?;
 
-        let id = format!("klamm.redrive.{}", self.group);
+        let id = format!("{REDRIVE_GROUP_PREFIX}{}", self.group);
         let positions = advance(admin, &id, &starts).await?;
         let count = offsets::distance(&positions, &ends);
         if count == 0 {
@@ -103,10 +101,6 @@ impl Redrive {
             run.send_back(admin, part, *end).await?;
         }
         outln!("sent {} record(s) back to their source partitions", run.sent);
-        // A transaction cannot set the retention of its offsets.
-        let (at, positions) =
-            (admin.coordinator(&run.id).await?, advance(admin, &run.id, &run.positions).await?);
-        reset::commit(admin, &at, &run.id, &positions, Some(POSITION_RETENTION_MS)).await?;
         if run.skipped > 0 {
             run.problems.push(format!(
                 "skipped {} dead letter(s), which stay in {}",

@@ -130,7 +130,7 @@ impl Reset {
         ) {
             (false, _) => {}
             (true, true) => share::reset(admin, &at, name, &wanted).await?,
-            (true, false) => commit(admin, &at, name, &wanted, None).await?,
+            (true, false) => commit(admin, &at, name, &wanted).await?,
         }
         let rows = wanted.iter().map(|(part, offset)| {
             [
@@ -258,13 +258,7 @@ pub(super) async fn delete_offsets(
 }
 
 /// Commits as administrators do: without being a member, which only an empty group allows.
-pub(super) async fn commit(
-    admin: &mut Admin,
-    at: &Address,
-    group: &str,
-    offsets: &Offsets,
-    retention_ms: Option<i64>,
-) -> Result<()> {
+async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &Offsets) -> Result<()> {
     let mut topics = SortedMap::<String, Vec<(PartitionIndex, Offset)>>::new();
     for (part, offset) in offsets {
         topics.entry(part.topic.to_string()).or_default().push((part.partition, *offset));
@@ -282,20 +276,17 @@ pub(super) async fn commit(
     let request = OffsetCommitRequest {
         group_id: group.to_owned(),
         generation_id_or_member_epoch: -1,
-        retention_time_ms: retention_ms.unwrap_or(-1),
         topics: topics.collect(),
         ..OffsetCommitRequest::default()
     };
-    // Later versions have no retention time.
-    let version = if retention_ms.is_some() { 4 } else { 8 };
-    let response = admin.call_at(at, request, version).await?;
+    let response = admin.call_at(at, request, 8).await?;
     for answer in response
         .topics
         .iter()
         .flat_map(|topic| &topic.partitions)
         .filter(|answer| answer.error_code != ErrorCode::NONE)
     {
-        accept(&format!("cannot set the offsets of `{group}`"), answer.error_code, None)?;
+        accept(&format!("cannot reset `{group}`"), answer.error_code, None)?;
     }
     Ok(())
 }

@@ -322,6 +322,19 @@ fn active_group_expires_only_offsets_of_unsubscribed_topics() {
 }
 
 #[test]
+fn the_position_of_a_redrive_does_not_expire() {
+    let mut bench = Bench::new();
+    for group in ["g", "klamm.redrive.g"] {
+        let body = Bench::commit_request(group, "", -1, 5);
+        bench.ask(8, |coordinator, now, caller, catalog| {
+            coordinator.commit(now, &caller, &body, catalog)
+        });
+    }
+    bench.pass(Duration::from_secs(8 * 24 * 3600));
+    assert_eq!((bench.offset("g"), bench.offset("klamm.redrive.g")), (Ok(-1), Ok(5)));
+}
+
+#[test]
 fn old_client_sets_its_own_retention() {
     let mut bench = Bench::new();
     let body =

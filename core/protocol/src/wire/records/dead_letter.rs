@@ -6,6 +6,10 @@ use crate::topic::TopicPartition;
 use crate::wire::record::{Header, Payload};
 use bytes::Bytes;
 
+/// Precedes a share group's id in that of the consumer group which records how far its dead letters
+/// were sent back. Those offsets do not expire, or the next run would send every record again.
+pub const REDRIVE_GROUP_PREFIX: &str = "klamm.redrive.";
+
 const PREFIXES: [&str; 2] = ["__dlq.errors.", "__dlq.klamm."];
 const TOPIC: &str = "__dlq.errors.topic";
 const PARTITION: &str = "__dlq.errors.partition";

@@ -34,11 +34,12 @@ impl GroupCounts {
 
     /// Counts records that were deleted before their dead letters could copy them.
     pub(super) fn add_uncopied(&mut self, cx: &mut Context, group: &Arc<str>, records: i64) {
-        if self.count(cx.now(), group, Counts { discarded: records, ..Counts::default() }).is_some()
-        {
+        let counts = Counts { discarded: records, ..Counts::default() };
+        if let Some(discarded) = self.count(cx.now(), group, counts) {
             cx.warn(format!(
-                "share group {group:?} has written {records} dead letter(s) without a copy, because \
-                 their records were deleted first; raise the retention of its topics"
+                "share group {group:?} has discarded {discarded} record(s) on this broker; the \
+                 latest have dead letters without a copy, because retention or compaction removed \
+                 them first"
             ));
         }
     }

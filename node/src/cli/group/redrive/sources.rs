@@ -137,7 +137,7 @@ fn verdict(letter: &DeadLetter, topic: Topic, fetched: &Fetched, is_forced: bool
     }
     doubt(
         topic.is_compacted,
-        "the topic is compacted, so it would replace newer values of its key",
+        "the topic is compacted, so it could replace newer values of its key",
     )?;
     let fits = |compression: &Compression| {
         let mut batch = BatchBuilder::new(*compression, None);
