@@ -1,6 +1,6 @@
 //! `CreateAcls`, `DeleteAcls` and `DescribeAcls`.
 
-use super::{Planned, RECORDS_MAX, invalid, within_limits};
+use super::{Planned, RECORDS_MAX, REQUEST_BYTES_MAX, invalid, within_limits};
 use crate::controller::features::METADATA_VERSION_OF_ACL_RANGES;
 use crate::controller::plan::outcome;
 use crate::controller::{ApiError, Image, Planner, Record};
@@ -25,8 +25,6 @@ use rand::RngExt as _;
 
 /// The maximum number of ACLs that all filters of one request are compared with.
 const COMPARISONS_MAX: usize = 5_000_000;
-/// The maximum bytes of text in the ACLs that one `DeleteAcls` response lists.
-const MATCHED_BYTES_MAX: usize = 64 << 20;
 
 /// The filter in a `DescribeAclsRequest` or a `DeleteAclsFilter`.
 macro_rules! filter_of {
@@ -98,7 +96,14 @@ impl Planner<'_> {
             {
                 matches += 1;
                 bytes += acl.text_bytes();
-                if matches > RECORDS_MAX || bytes > MATCHED_BYTES_MAX {
+                // The response repeats an ACL for each filter that matches it.
+                if bytes > REQUEST_BYTES_MAX {
+                    let why = format!(
+                        "The matching ACLs exceed {REQUEST_BYTES_MAX} bytes. Use narrower filters."
+                    );
+                    return Err(ApiError::new(ErrorCode::POLICY_VIOLATION, why));
+                }
+                if matches > RECORDS_MAX {
                     return Err(invalid(format!(
                         "Cannot remove more than {RECORDS_MAX} acls in a single delete operation."
                     )));
