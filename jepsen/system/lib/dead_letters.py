@@ -3,7 +3,7 @@
 import contextlib
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, TopicPartition
@@ -24,12 +24,13 @@ class Letter:
     partition: int
     offset: int
     value: bytes | None
+    is_by_kafka: bool = field(default=False, compare=False)
 
     @classmethod
     def of(cls, message: Message) -> Self:
         headers: dict[str, Any] = dict(message.headers() or ())
         group, topic, partition, offset = (headers[f"__dlq.errors.{name}"].decode() for name in ("group", "topic", "partition", "offset"))
-        return cls(group, topic, int(partition), int(offset), message.value())
+        return cls(group, topic, int(partition), int(offset), message.value(), "__dlq.klamm.topic.id" not in headers)
 
 
 def topic_of(group: str) -> str:

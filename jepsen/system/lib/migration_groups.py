@@ -101,7 +101,10 @@ class Groups:
         def attempt() -> int:
             self._share.check()
             letters = dead_letters.read(self._counter.connection, SHARE_GROUP, len(SPREAD))
-            if wrong := set(letters) - self._share.rejected.copy():
+            known = {(each.partition, each.offset): each for each in self._share.rejected.copy()}
+            # Kafka omits the copy if it has just lost the leadership of the source partition. klamm never may.
+            letters = [known.get((it.partition, it.offset), it) if it.is_by_kafka and it.value is None else it for it in letters]
+            if wrong := set(letters) - set(known.values()):
                 raise CheckError(f"{len(wrong)} dead letters match no rejected record, such as {wrong.pop()}")
             missing = sorted(rejected - set(letters))
             require(not missing, f"{len(missing)} rejected records have no dead letter, such as {missing[:3]}")
