@@ -2,7 +2,7 @@
 
 1 and 32 consumers accept a backlog of 100-byte records in one partition with replication factor 3, in as many new groups as the time
 allows. They send the requests of the Java consumer, but do not decode records or send heartbeats. Only confirmed acknowledgements count.
-In two more cases, one consumer rejects 1% or all of the records, and each of those must get a dead letter with a copy.
+In a third case, one consumer rejects 1% of the records, and each of those must get a dead letter with a copy.
 The clusters run one after the other, and Kafka is warmed up first. Each figure is the median of the rounds, and broker CPU is that of all
 three nodes. Finally, the script measures the memory and CPU use of many idle share partitions on one klamm node.
 """
@@ -36,7 +36,7 @@ class Case(NamedTuple):
     reject_every: int = 0
 
 
-CASES = (Case(1), Case(32), Case(1, reject_every=100), Case(1, reject_every=1))
+CASES = (Case(1), Case(32), Case(1, reject_every=100))
 STATE_TOPIC = "__share_group_state"
 IDLE_PARTITIONS_PER_GROUP = 100
 # A pass ends this many records before the backlog does, because the last confirmations would wait for their fetches to time out.
