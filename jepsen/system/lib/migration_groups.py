@@ -79,7 +79,7 @@ class Groups:
         # As for the other transactional producers. With the default of 10 s, a restart of Kafka itself fails Streams on a busy machine.
         java |= {"transaction.timeout.ms": 60_000, "commit.interval.ms": 1000}
         self._counter = word_count.WordCount(stack, cluster, "streams", connection | {"max.in.flight": PRODUCER["max.in.flight"]}, java)
-        # On two cores, Kafka cannot write dead letters while two more JVMs start. The reader still gets every record.
+        # The Streams instances start first, without the load of dead letters. The reader still gets every record.
         self._counter.catch_up()
         self._share.start()
         stack.callback(self._share.join, 30)
