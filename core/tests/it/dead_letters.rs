@@ -17,6 +17,7 @@ use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
 use klamm_protocol::wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use klamm_protocol::wire::api::klamm::{ArchivingPartition, ResumeDeadLettersRequest};
 use klamm_protocol::wire::api::share_fetch::{
     AcknowledgementBatch, FetchPartition, FetchTopic, ShareFetchRequest,
 };
@@ -253,6 +254,22 @@ fn a_dead_letter_is_written_after_a_crash_without_a_fetch() {
         assert_eq!(queue.has_logged("dead letters without a copy"), deletes);
         assert_eq!(queue.bench.produce("t", 0, 1), E::NONE);
         assert_eq!(queue.fetch(&[]), [3]);
+    }
+}
+
+#[test]
+fn loads_for_dead_letters_are_limited() {
+    let mut queue = Queue::with_topic(&[]);
+    let topic_id = queue.bench.store.folder("t-0").topic;
+    for (count, expected) in [(1001, E::THROTTLING_QUOTA_EXCEEDED), (1000, E::NONE)] {
+        let partition = |number| ArchivingPartition {
+            group_id: format!("{count}-{number}"),
+            topic_id,
+            partition_index: PartitionIndex(0),
+        };
+        let request = ResumeDeadLettersRequest { partitions: (0..count).map(partition).collect() };
+        assert_eq!(answer!(ResumeDeadLetters, queue.bench.ask(0, request)).error_code, expected);
+        queue.wait(1);
     }
 }
 

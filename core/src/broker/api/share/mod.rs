@@ -287,16 +287,13 @@ impl ShareHandler {
         with: &mut Components<'_>,
         request: ResumeDeadLettersRequest,
     ) -> ResumeDeadLettersResponse {
-        for partition in request.partitions {
+        let result = request.partitions.into_iter().try_for_each(|partition| {
             let id = PartitionId { topic: partition.topic_id, index: partition.partition_index };
             let settings = self.config.of(with.image().group_config(&partition.group_id));
-            self.partitions.resume(
-                with,
-                &ShareKey { id, group: partition.group_id.into() },
-                &settings,
-            );
-        }
-        ResumeDeadLettersResponse::default()
+            let key = ShareKey { id, group: partition.group_id.into() };
+            self.partitions.resume(with, &key, &settings)
+        });
+        ResumeDeadLettersResponse { error_code: result.err().unwrap_or(ErrorCode::NONE) }
     }
 
     /// A dead-letter topic to create.

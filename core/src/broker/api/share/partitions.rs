@@ -45,6 +45,8 @@ const RECORDS_MAX: usize = 4_000_000;
 const LOCKS_MIN: usize = 100;
 /// The records in one attempt to write dead letters.
 const DEAD_LETTERS_MAX: usize = 1000;
+/// The loads in flight that coordinators have asked for.
+const RESUMING_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
@@ -100,8 +102,6 @@ struct Entry {
     /// Those of the latest request.
     settings: ShareSettings,
     phase: Phase,
-    /// The coordinator has asked for it, so a load continues without sessions.
-    is_resumed: bool,
     /// What is accounted for in `SharePartitions`.
     expiry: Option<Instant>,
     records: usize,
@@ -119,6 +119,8 @@ enum Purpose {
 pub(super) struct SharePartitions {
     entries: SortedMap<ShareKey, Entry>,
     expiries: SortedSet<(Instant, ShareKey)>,
+    /// The loads that a coordinator has asked for, which continue without sessions.
+    resuming: SortedSet<ShareKey>,
     records: usize,
     last_load: u64,
     reads: Operations<(ShareKey, u64, Purpose)>,
@@ -175,16 +177,19 @@ impl SharePartitions {
         }
     }
 
-    /// Continues the dead letters of a share partition, if this broker leads it.
+    /// Continues the dead letters of a share partition, if this broker leads it. After an error,
+    /// the coordinator asks again.
     pub(super) fn resume(
         &mut self,
         with: &mut Components<'_>,
         key: &ShareKey,
         settings: &ShareSettings,
-    ) {
-        let Ok(epoch) = leader(with, key.id).map(|leader| leader.epoch) else { return };
+    ) -> Result<(), ErrorCode> {
+        let Ok(epoch) = leader(with, key.id).map(|leader| leader.epoch) else { return Ok(()) };
+        if self.resuming.len() >= RESUMING_MAX {
+            return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
+        }
         let entry = self.entries.entry(key.clone()).or_insert_with(|| Entry::new(settings));
-        entry.is_resumed = true;
         match &mut entry.phase {
             Phase::Unloaded | Phase::Failed(_) => {
                 probe!("a share partition is loaded for its dead letters");
@@ -194,7 +199,9 @@ impl SharePartitions {
             Phase::Loading(..) => {}
             Phase::Active(active) => active.window.reach_archiving(settings),
         }
+        self.resuming.insert(key.clone());
         self.settle(with, key);
+        Ok(())
     }
 
     pub(super) fn leave(
@@ -377,6 +384,10 @@ impl SharePartitions {
     ) {
         let Some(entry) = self.entries.get_mut(key) else { return };
         match (&mut entry.phase, result) {
+            // The coordinator asks again.
+            (Phase::Loading(..), _) if entry.sessions.is_empty() && self.records >= RECORDS_MAX => {
+                entry.phase = Phase::Unloaded
+            }
             (Phase::Loading(..), Ok(state)) if state.start >= Offset::ZERO => {
                 entry.activate(state.epoch, Window::new(state.start, &state.batches))
             }
@@ -562,7 +573,10 @@ impl SharePartitions {
             self.expiries.extend(expiry.map(|at| (at, key.clone())));
         }
         self.records = self.records + records - std::mem::replace(&mut entry.records, records);
-        let is_resuming = entry.is_resumed && matches!(entry.phase, Phase::Loading(..));
+        if !matches!(entry.phase, Phase::Loading(..)) {
+            self.resuming.remove(key);
+        }
+        let is_resuming = self.resuming.contains(key);
         if entry.sessions.is_empty() && expiry.is_none() && !is_writing && !is_resuming {
             self.records -= records;
             self.entries.remove(key);
@@ -587,7 +601,6 @@ impl Entry {
             sessions: VecDeque::new(),
             settings: *settings,
             phase: Phase::Unloaded,
-            is_resumed: false,
             expiry: None,
             records: 0,
         }
