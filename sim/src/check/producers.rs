@@ -1,5 +1,5 @@
 //! A new leader knows the last batch of every recent producer, even if its own log never had that
-//! batch. Otherwise it would append a retry again.
+//! batch. Otherwise it would append a retry again. The same holds for a log that has just opened.
 
 use super::Oracle;
 use klamm_core::broker::View;
@@ -42,6 +42,13 @@ impl Oracle {
                 *from = start.max(*from);
             }
         }
+    }
+
+    /// An empty log may still be waiting for the leader's producer state.
+    pub(super) fn check_opened(&self, view: View<'_>, partition: &Partition) -> Verdict {
+        let log = view.log(partition).filter(|log| log.start() < log.end());
+        log.filter(|_| !self.may_lose(view.image(), partition.id))
+            .map_or(Ok(()), |log| self.check_producers(partition, log, self.expiry_time(view)))
     }
 
     pub(super) fn check_producers(
@@ -88,7 +95,7 @@ impl Oracle {
         };
         recent.find(|it| !is_known(it)).map_or(Ok(()), |it| {
             Err(format!(
-                "the new leader does not know the last batch of producer {}, which was deleted at \
+                "the replica does not know the last batch of producer {}, which was deleted at \
                  offset {}",
                 it.producer_id.0, it.base_offset
             ))

@@ -145,7 +145,8 @@ impl Oracle {
         };
         let verdict = verdict
             .and(self.check_local_start(view, partition, now.local_start))
-            .and(self.check_replica(node, view, partition, led));
+            .and(self.check_replica(node, view, partition, led))
+            .and(if before.is_none() { self.check_opened(view, partition) } else { Ok(()) });
         self.report(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
     }
 

@@ -62,13 +62,11 @@ impl Mistake {
     }
 }
 
-/// Whether another broker has registered the correct settings. Otherwise a different value cannot
-/// be told from an intended change.
-pub(crate) fn is_detectable(image: &Image, node: u32) -> bool {
-    image
-        .brokers()
-        .iter()
-        .any(|(id, broker)| id.0 != node as i32 && broker.features.contains_key("klamm.settings"))
+/// Whether one of the brokers that count has registered the correct settings. Otherwise a
+/// different value cannot be told from an intended change.
+pub(crate) fn is_detectable(image: &Image, is_counted: impl Fn(u32) -> bool) -> bool {
+    let mut brokers = image.brokers().iter();
+    brokers.any(|(id, it)| is_counted(id.0 as u32) && it.features.contains_key("klamm.settings"))
 }
 
 /// In a third of the clusters, one node runs with a wrong file for some seconds.

@@ -57,6 +57,12 @@ impl KafkaDialect {
         self.lacks_extensions
     }
 
+    /// Whether each registration of this node announces them. One with its own controller always
+    /// does, because it is not rewritten.
+    pub(crate) fn has_extensions(self, node: u32) -> bool {
+        !(self.lacks_extensions && self.is_kafka(node))
+    }
+
     fn is_kafka(self, node: u32) -> bool {
         self.nodes >> (node % 3) & 1 == 1
     }

@@ -368,7 +368,8 @@ impl Runner {
     /// Restarts a node with a wrong configuration file. Returns false if that could not be
     /// detected.
     fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
-        if !observe::oracle(|oracle| mistakes::is_detectable(oracle.image(), node)) {
+        if !observe::oracle(|oracle| mistakes::is_detectable(oracle.image(), |other| other != node))
+        {
             return false;
         }
         self.reconfigure(node, Some(mistake));

@@ -1,6 +1,7 @@
 //! Injects the plan's faults into the mesh, and counts those that take effect.
 
 use super::{Alarm, NodeState, Runner, formatted, with_new_second_disk};
+use crate::cluster::mesh::kafka_dialect::KafkaDialect;
 use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::{Fault, Mistake};
 use crate::plan::{NODE, SECOND, mistakes, nodes};
@@ -274,7 +275,9 @@ impl Runner {
     /// Restarts a node with a wrong configuration file. Returns false if that could not be
     /// detected.
     fn misconfigure(&mut self, node: u32, mistake: Mistake, until: u64) -> bool {
-        if !mistakes::is_detectable(self.mesh.oracle().image(), node) {
+        let dialect = KafkaDialect::of(&self.plan);
+        let is_counted = |other| other != node && dialect.is_none_or(|it| it.has_extensions(other));
+        if !mistakes::is_detectable(self.mesh.oracle().image(), is_counted) {
             return false;
         }
         self.mesh.set_mistake(node, Some(mistake));
