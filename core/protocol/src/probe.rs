@@ -800,6 +800,16 @@ mutants! {
     StateFileUnverified = "state-file-unverified",
     /// A node starts on a log directory of a newer format version.
     NewerFormatOpened = "newer-format-opened",
+    /// A share partition delivers records before its new start offset is stored.
+    ShareStartUnstored = "share-start-unstored",
+    /// A share consumer's RENEW is confirmed, but its lock is not extended.
+    ShareRenewIgnored = "share-renew-ignored",
+    /// A reassignment is cancelled although only its new replicas are in sync.
+    CancelDropsIsr = "cancel-drops-isr",
+    /// DeleteRecords is acknowledged before the followers have deleted the records.
+    DeleteIgnoresFollowers = "delete-ignores-followers",
+    /// The record of a streams member lacks the tasks that it has yet to revoke.
+    StreamsRevocationUnwritten = "streams-revocation-unwritten",
 }
 
 #[cfg(feature = "sim")]

@@ -356,6 +356,21 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Describes a part of a group coordinator's state that a new coordinator would lack after
+    /// loading `records`, which are its `coordinator_records`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_by_loading(
+        &self,
+        partition: &Partition,
+        records: &[(ProducerId, klamm_protocol::wire::record::Payload)],
+    ) -> Option<String> {
+        let groups = Some(self.broker.groups.coordinator());
+        groups
+            .filter(|_| &*partition.topic == OFFSETS_TOPIC)?
+            .lost_by_loading(partition.id.index, records)
+    }
+
     /// The configs beneath those of its topics.
     #[doc(hidden)]
     #[must_use]

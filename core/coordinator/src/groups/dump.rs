@@ -3,13 +3,15 @@
 
 use super::consumers::consumer_events;
 use super::entry::{AnyGroup, GroupEntry};
-use super::group::State;
+use super::group::{Group, State};
 use super::offsets::Offsets;
 use super::records::{self, Event};
+use super::shard::Shard;
 use super::{Coordinator, share, streams};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::wire::record::Payload;
+use std::fmt::Debug;
 
 impl Coordinator {
     /// The groups of a loaded shard, with their offsets and, for share groups, their topics.
@@ -26,39 +28,75 @@ impl Coordinator {
     /// See `View::coordinator_records`.
     pub fn dump(&self, at: PartitionIndex) -> Option<Vec<(ProducerId, Payload)>> {
         let shard = self.runtime.active(at).ok()?;
-        let mut events = Vec::new();
-        let mut others = Vec::new();
+        let mut all = Vec::new();
         for (id, entry) in &shard.groups {
-            match &entry.group {
-                AnyGroup::Classic(group) => {
-                    let value = matches!(group.state(), State::Empty | State::Stable(_))
-                        .then(|| group.snapshot());
-                    events.push(Event::Group { group: id.clone(), value });
-                }
-                AnyGroup::Consumer(group) => events.extend(consumer_events(id, group.dump())),
-                AnyGroup::Share(group) => {
-                    others.extend(group.dump().map(|it| share::records::encode(id, it)))
-                }
-                AnyGroup::Streams(group) => others.extend(streams::records::dump(id, group)),
-            }
-            for (topic, partitions) in entry.offsets.iter() {
-                for (&partition, value) in partitions {
-                    events.push(Event::Offset {
-                        group: id.clone(),
-                        topic: topic.to_owned(),
-                        partition,
-                        value: Some(value.clone()),
-                    });
-                }
+            all.extend(events(id, entry).iter().map(records::encode));
+            let shared = entry.share().into_iter().flat_map(share::ShareGroup::dump);
+            all.extend(shared.map(|change| share::records::encode(id, change)));
+            all.extend(entry.streams().into_iter().flat_map(|it| streams::records::dump(id, it)));
+        }
+        let pending =
+            shard.pending.dump().map(|(producer, event)| (producer, records::encode(&event)));
+        Some(all.into_iter().map(|record| (ProducerId::NONE, record)).chain(pending).collect())
+    }
+
+    /// See `View::lost_by_loading`.
+    pub fn lost_by_loading(
+        &self,
+        at: PartitionIndex,
+        records: &[(ProducerId, Payload)],
+    ) -> Option<String> {
+        let mut fresh = Shard::default();
+        for (producer, record) in records {
+            if fresh.load(Some(*producer).filter(|it| *it != ProducerId::NONE), record).is_err() {
+                return Some(format!("{record:?}"));
             }
         }
-        let events =
-            events.into_iter().map(|event| (ProducerId::NONE, event)).chain(shard.pending.dump());
-        Some(
-            events
-                .map(|(producer, event)| (producer, records::encode(&event)))
-                .chain(others.into_iter().map(|it| (ProducerId::NONE, it)))
-                .collect(),
-        )
+        let live = self.runtime.active(at).ok()?;
+        let mut written = live.groups.iter().filter(|(_, it)| it.classic().is_none_or(is_written));
+        written.find_map(|(id, entry)| {
+            let Some(loaded) = fresh.groups.get(id) else { return Some(format!("group {id}")) };
+            lost(id, entry, loaded, |it| events(id, it))
+                .or_else(|| lost(id, entry.share()?, loaded.share()?, |it| it.dump().collect()))
+                .or_else(|| lost(id, entry.streams()?, loaded.streams()?, |it| it.dump().collect()))
+        })
     }
+}
+
+/// The state of a classic group that rebalances is never written.
+fn is_written(group: &Group) -> bool {
+    matches!(group.state(), State::Empty | State::Stable(_))
+}
+
+/// The events that rebuild a group's offsets, and a classic or consumer group itself.
+fn events(id: &str, entry: &GroupEntry) -> Vec<Event> {
+    let mut events = match &entry.group {
+        AnyGroup::Classic(group) => {
+            let value = is_written(group).then(|| group.snapshot());
+            vec![Event::Group { group: id.to_owned(), value }]
+        }
+        AnyGroup::Consumer(group) => consumer_events(id, group.dump()),
+        AnyGroup::Share(_) | AnyGroup::Streams(_) => Vec::new(),
+    };
+    for (topic, partitions) in entry.offsets.iter() {
+        events.extend(partitions.iter().map(|(&partition, value)| Event::Offset {
+            group: id.to_owned(),
+            topic: topic.to_owned(),
+            partition,
+            value: Some(value.clone()),
+        }));
+    }
+    events
+}
+
+/// Describes the first part of the live state that the loaded one lacks.
+fn lost<S, T: Debug + PartialEq>(
+    group: &str,
+    live: &S,
+    loaded: &S,
+    parts: impl Fn(&S) -> Vec<T>,
+) -> Option<String> {
+    let mut loaded = parts(loaded).into_iter();
+    let lost = parts(live).into_iter().find(|part| !loaded.any(|it| it == *part))?;
+    Some(format!("{lost:?} of group {group}"))
 }

@@ -38,19 +38,7 @@ pub struct Shard {
 
 impl CoordinatorShard for Shard {
     fn replay_record(&mut self, header: &BatchHeader, record: &Payload) -> Result<(), Malformed> {
-        if let Some((group, change)) = share::records::decode(record)? {
-            self.replay_share(&group, &[change], Mark::LOADED);
-        } else if let Some((group, change)) = streams::records::decode(record)? {
-            self.replay_streams(&group, &[change], Mark::LOADED);
-        }
-        match records::decode(record)? {
-            Some(event) if header.is_transactional() => {
-                self.add_pending(header.producer_id, event, Mark::LOADED)
-            }
-            Some(event) => self.replay_loaded(&event),
-            None => {}
-        }
-        Ok(())
+        self.load(header.is_transactional().then_some(header.producer_id), record)
     }
 
     fn replay_marker(&mut self, marker: Marker) {
@@ -59,6 +47,25 @@ impl CoordinatorShard for Shard {
 }
 
 impl Shard {
+    /// Replays a record of the log, which may be part of a producer's transaction.
+    pub(super) fn load(
+        &mut self,
+        producer: Option<ProducerId>,
+        record: &Payload,
+    ) -> Result<(), Malformed> {
+        if let Some((group, change)) = share::records::decode(record)? {
+            self.replay_share(&group, &[change], Mark::LOADED);
+        } else if let Some((group, change)) = streams::records::decode(record)? {
+            self.replay_streams(&group, &[change], Mark::LOADED);
+        }
+        match (records::decode(record)?, producer) {
+            (Some(event), Some(producer)) => self.add_pending(producer, event, Mark::LOADED),
+            (Some(event), None) => self.replay_loaded(&event),
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
     /// Estimated memory of all groups.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.pending.bytes()

@@ -445,7 +445,10 @@ impl Window {
                 }
                 RELEASE => record.release(settings, &mut self.counts),
                 REJECT => record.give_up(Cause::Rejected, settings, &mut self.counts),
-                RENEW => record.locked_until = lock_expiry(now, settings),
+                RENEW => {
+                    mutant!(ShareRenewIgnored, continue);
+                    record.locked_until = lock_expiry(now, settings);
+                }
                 _ => record.status = Status::Archived,
             }
         }

@@ -18,11 +18,11 @@ use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::probe;
 use klamm_protocol::wire::api::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ReassignablePartition,
     ReassignablePartitionResponse, ReassignableTopic, ReassignableTopicResponse,
 };
+use klamm_protocol::{guard, probe};
 
 impl Planner<'_> {
     /// Plans the valid reassignments and cancellations.
@@ -165,7 +165,7 @@ fn cancel(
     let isr: Vec<BrokerId> =
         partition.isr.iter().copied().filter(|id| replicas.contains(id)).collect();
     let is_eligible = partition.elr.iter().any(|id| replicas.contains(id) && may_lead(id));
-    if isr.is_empty() && !is_eligible && election != Election::Unclean {
+    if guard!(CancelDropsIsr, isr.is_empty()) && !is_eligible && election != Election::Unclean {
         let message = format!(
             "Unable to revert partition assignment for {name}:{} because it would require an \
              unclean leader election.",

@@ -11,7 +11,6 @@ use klamm_metadata::controller::Image;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{ConnId, Offset, PartitionIndex};
-use klamm_protocol::probe;
 use klamm_protocol::request::Token;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::name;
@@ -19,6 +18,7 @@ use klamm_protocol::wire::api::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 };
+use klamm_protocol::{mutant, probe};
 
 #[derive(Clone, Copy, Debug)]
 struct Wait {
@@ -212,6 +212,7 @@ fn low_watermark(
 
 /// The smallest of `own` and the log start offsets of the live followers.
 fn lowest_start(image: &Image, leader: &Leader, own: Offset) -> Offset {
+    mutant!(DeleteIgnoresFollowers, return own);
     leader.isr().map_or(own, |isr| {
         isr.low_watermark(own, |id| {
             image.brokers().get(&id).is_some_and(|broker| !broker.is_fenced)

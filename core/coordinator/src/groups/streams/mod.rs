@@ -198,7 +198,7 @@ impl StreamsGroup {
     }
 
     /// The changes that rebuild it.
-    fn dump(&self) -> impl Iterator<Item = StreamsChange> {
+    pub(super) fn dump(&self) -> impl Iterator<Item = StreamsChange> {
         let membership = self
             .members
             .dump()

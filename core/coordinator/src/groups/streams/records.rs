@@ -7,6 +7,7 @@ use super::{AssignmentInputs, MemberDetails, StreamsChange, StreamsGroup};
 use crate::groups::Client;
 use crate::groups::consumer::{Change, Current, Epoch, MemberState, OwnedPartitions, Subscription};
 use crate::groups::group::MemberId;
+use klamm_protocol::mutant;
 use klamm_protocol::wire::Malformed;
 use klamm_protocol::wire::api::streams_group_heartbeat::KeyValue;
 use klamm_protocol::wire::record::Payload;
@@ -193,6 +194,8 @@ fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
         });
         tasks.collect()
     };
+    let revoking = &current.revoking;
+    mutant!(StreamsRevocationUnwritten, let revoking = const { &OwnedPartitions::new() });
     CurrentValue {
         member_epoch: current.epoch,
         previous_member_epoch: current.previous,
@@ -203,8 +206,8 @@ fn current_value(current: &Current, topology: &Topology) -> CurrentValue {
             .1,
         active_tasks: list(Role::Active, &current.assigned),
         standby_tasks: list(Role::Standby, &current.assigned),
-        active_tasks_pending_revocation: list(Role::Active, &current.revoking),
-        standby_tasks_pending_revocation: list(Role::Standby, &current.revoking),
+        active_tasks_pending_revocation: list(Role::Active, revoking),
+        standby_tasks_pending_revocation: list(Role::Standby, revoking),
         ..Default::default()
     }
 }

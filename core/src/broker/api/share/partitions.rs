@@ -36,7 +36,7 @@ use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::share_fetch::{AcknowledgementBatch, AcquiredRecords};
-use klamm_protocol::{guard, probe};
+use klamm_protocol::{guard, mutant, probe};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -672,6 +672,7 @@ impl Entry {
     fn activate(&mut self, state_epoch: i32, mut window: Window) {
         let Phase::Loading(leader_epoch, load) = self.phase else { return };
         let (needed, waits) = (window.changes(), VecDeque::new());
+        mutant!(ShareStartUnstored, let needed = 0);
         window.reach_archiving(&self.settings);
         let active = Active {
             load,
