@@ -22,6 +22,7 @@ mod random;
 pub mod report;
 #[doc(hidden)]
 pub mod run;
+mod scenario;
 #[doc(hidden)]
 pub mod workload;
 #[doc(hidden)]

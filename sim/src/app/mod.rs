@@ -218,6 +218,9 @@ impl World {
         let mut plan = Plan::general(self.seed).on(self.brokers);
         plan.trim = None;
         plan.operator = None;
+        plan.security = None;
+        plan.has_small_limits = false;
+        plan.prefers_defaults = false;
         plan.reassign = None;
         plan.min_isr_change_interval = None;
         plan.move_dirs = None;

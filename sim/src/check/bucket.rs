@@ -597,6 +597,10 @@ impl Oracle {
         for (remote, topic) in
             live.iter().filter_map(|(remote, name)| Some((remote, image.topic(name)?)))
         {
+            let configs = image.properties(&Resource::topic(&topic.name));
+            if configs.get("remote.log.copy.disable").is_some_and(|value| value == "true") {
+                continue;
+            }
             for (&index, state) in &topic.partitions {
                 let leader = self.nodes.get(&state.leader?.0.cast_unsigned())?;
                 let end = leader

@@ -3,6 +3,7 @@
 //!
 //! It goes by what the nodes did, not by what the plan intended.
 
+use super::values::Values;
 use klamm_core::broker::{Effect, View};
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreOp;
@@ -62,6 +63,7 @@ const _: () = assert!(NAMES.len() <= Set::BITS as usize);
 #[derive(Debug, Default)]
 pub(crate) struct Features {
     partitions: SortedMap<PartitionId, Set>,
+    values: Values,
     /// The load has ended. Later phases have no faults, and so would overstate what has met.
     is_closed: bool,
 }
@@ -79,6 +81,16 @@ impl Features {
                 .collect()
         };
         distinct.iter().map(names).collect()
+    }
+
+    pub(crate) fn values(&self) -> &Values {
+        &self.values
+    }
+
+    pub(super) fn on_metadata_batch(&mut self, batch: &Batch) {
+        if !self.is_closed {
+            self.values.on_metadata_batch(batch);
+        }
     }
 
     pub(super) fn close(&mut self) {
@@ -121,6 +133,10 @@ impl Features {
         version: i16,
         request: &Request,
     ) {
+        if self.is_closed {
+            return;
+        }
+        self.values.on_request(request);
         if let Request::Produce(request) = request {
             let features =
                 [(Feature::WeakAcks, request.acks != -1), (Feature::OldProduce, version < 9)];

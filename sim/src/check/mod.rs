@@ -44,6 +44,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod time;
+pub(crate) mod values;
 
 use crate::model::by_offset::ByOffset;
 use crate::model::reference::{Moment, Reference};

@@ -17,8 +17,7 @@ impl Oracle {
         self.loses_page_cache = plan.durability == Durability::PageCache
             && plan.faults.iter().any(|(_, fault)| fault.loses_power());
         self.keeps_producers = true;
-        self.access.allows_by_default =
-            plan.security().is_some_and(|knobs| knobs.allows_by_default);
+        self.access.allows_by_default = plan.security.is_some_and(|knobs| knobs.allows_by_default);
         let correct = crate::plan::nodes::properties(plan, plan.nodes)
             .into_iter()
             .map(|(key, value)| (key.to_owned(), value));

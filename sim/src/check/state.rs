@@ -102,6 +102,9 @@ impl Oracle {
         for partition in view.touched() {
             self.check_touched(node, view, partition);
         }
+        if let Some(rules) = &mut self.rules {
+            rules.after_event(&self.image);
+        }
         let committed = self.committed_high(View::METADATA);
         self.violations.extend(self.access.take_violations(committed));
         self.check_coordinators(node, |it, oracle| it.after_event(oracle, node, view));
@@ -124,6 +127,9 @@ impl Oracle {
             return;
         }
         node_state.logs.insert(partition.log, partition.id);
+        if let Some(rules) = &mut self.rules {
+            rules.on_replica(view, partition);
+        }
         if let Some(start) = now.log_start
             && before.is_none_or(|before| before.log_start != now.log_start)
         {
@@ -278,7 +284,11 @@ impl Oracle {
         if partition.id == View::METADATA {
             for batch in committed() {
                 self.access.on_committed(batch);
+                self.features.on_metadata_batch(batch);
             }
+        }
+        if let Some(rules) = &mut self.rules {
+            committed().for_each(|batch| rules.on_commit(&partition.topic, batch));
         }
         if let Some(it) = &mut self.coordinators {
             it.on_changed(node, partition, committed());

@@ -1,5 +1,6 @@
 //! Reports which probes a sweep hits, and which ones a test covers with `passes!`. A cold probe is
-//! a rare branch that nothing tests. Also reports the pairs of features and faults that never met.
+//! a rare branch that nothing tests. Also reports the values of configs and request options that
+//! no seed uses during faults, and the pairs of features and faults that never met.
 
 use super::RunArgs;
 use super::sweep::run_to_end;
@@ -44,16 +45,20 @@ pub(super) fn coverage(seeds: Range<u64>, args: RunArgs, jobs: Option<usize>) ->
         println!("probe {hits:7} {name}{remark}");
     }
     summary.pairs.report().iter().for_each(|line| println!("{line}"));
+    let unused = summary.values.unused();
+    unused.iter().for_each(|value| println!("value NOT USED: {value}"));
     for (seed, violations) in &summary.failed {
         println!("seed {seed} failed: {}", violations[0]);
     }
     println!(
-        "{} seeds, {} failed, {} probes, {scripted} covered only by a test, {cold} not hit",
+        "{} seeds, {} failed, {} probes, {scripted} covered only by a test, {cold} not hit, {} \
+         values not used",
         summary.seeds.len(),
         summary.failed.len(),
-        known.len()
+        known.len(),
+        unused.len()
     );
-    ExitCode::from(u8::from(cold > 0 || !summary.failed.is_empty()))
+    ExitCode::from(u8::from(cold > 0 || !unused.is_empty() || !summary.failed.is_empty()))
 }
 
 /// All probes, and those that a test covers.

@@ -11,6 +11,7 @@ mod meta;
 mod mutants;
 mod pairs;
 mod report;
+mod scenario;
 mod shard;
 mod speed;
 mod summary;
@@ -25,6 +26,7 @@ use crate::report::Recorder;
 use crate::report::outcome::{Outcome, rule_of};
 use crate::run;
 use crate::run::tape::Tape;
+use crate::scenario::convert::convert;
 use crate::world::decisions::Decider;
 use anyhow::{Context as _, Result, anyhow};
 use clap::{Parser, Subcommand, ValueEnum};
@@ -46,7 +48,7 @@ const VIOLATIONS_MAX: usize = 20;
     name = "cargo sim",
     version = env!("VERSION_WITH_COMMIT"),
     after_help = "Examples:\n  cargo sim run --seed 7\n  cargo sim sweep --seeds 0..1000\n  cargo sim shrink --seed 7 --nodes 3 --mutant trunc-to-hw --out small.json\n  \
-                  cargo sim replay small.json\n  cargo sim explore --model quorum\n  cargo sim mutants"
+                  cargo sim replay small.json\n  cargo sim scenario incident.txt\n  cargo sim explore --model quorum\n  cargo sim mutants"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -97,6 +99,14 @@ enum Command {
     },
     /// Run a range of seeds in parallel. The last line is a summary. Exits with 1 on any violation.
     Sweep(sweep::Sweep),
+    /// Run a scenario file with many seeds, and report the losses and pauses that its clients saw.
+    /// Exits with 1 if a record is lost, missed or cannot be read.
+    Scenario(scenario::ScenarioArgs),
+    /// Print a scenario with the nodes, configuration and faults of a `cargo jepsen run`.
+    Convert {
+        /// The folder of the run.
+        folder: PathBuf,
+    },
     /// Merge the result files of a sweep's shards into one report. Exits with 1 on any violation,
     /// or if a shard is missing.
     Merge {
@@ -114,7 +124,7 @@ enum Command {
     /// 1 if one is not allowed.
     Conformance(conformance::Conformance),
     /// Run a range of seeds and count how many hit each probe in core and node. Exits with 1 if
-    /// neither a seed nor a test hits a probe.
+    /// neither a seed nor a test hits a probe, or no seed uses a value of a config or option.
     Coverage {
         /// Seed range as START..END; END is excluded.
         #[arg(long, value_parser = seeds, default_value = "0..500")]
@@ -465,6 +475,11 @@ pub fn main() -> ExitCode {
         }
         Command::Shrink { input, out, tries } => tapes::shrink_and_write(input, &out, tries),
         Command::Sweep(options) => sweep::sweep(&options),
+        Command::Scenario(args) => scenario::scenario(&args),
+        Command::Convert { folder } => convert(&folder).map_or_else(failed, |text| {
+            println!("{text}");
+            ExitCode::SUCCESS
+        }),
         Command::Merge { files } => merge::merge(&files),
         Command::Large(options) => large::large(&options),
         Command::Damage(options) => damage::damage(&options),

@@ -2,6 +2,7 @@
 
 use super::pairs::Pairs;
 use super::{RunArgs, RunResult};
+use crate::check::values::Values;
 use klamm_protocol::collections::SharedSort as _;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,8 @@ pub(super) struct Summary {
     /// Only `coverage` reports these, and it neither resumes nor merges.
     #[serde(skip)]
     pub(super) pairs: Pairs,
+    #[serde(skip)]
+    pub(super) values: Values,
 }
 
 impl Summary {
@@ -53,6 +56,7 @@ impl Summary {
             (sum.0, sum.1) = (sum.0 + planned, sum.1 + effective);
         }
         self.pairs.add(&result.features.combinations(), &outcome.faults);
+        self.values.add(result.features.values());
         for name in outcome.probes.keys() {
             *self.probes.entry((*name).to_owned()).or_default() += 1;
         }
@@ -73,6 +77,7 @@ impl Summary {
             faults,
             probes,
             pairs: _,
+            values: _,
         } = other;
         self.seeds.extend(seeds);
         self.failed.extend(failed);

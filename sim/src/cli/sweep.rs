@@ -4,6 +4,7 @@ use super::journal::Journal;
 use super::shard::Shard;
 use super::summary::Summary;
 use super::{Job, RunArgs, RunResult, amount, failed, replay_options, seeds};
+use crate::report::Recorder;
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::ops::Range;
@@ -46,7 +47,19 @@ pub(super) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     args: RunArgs,
     jobs: Option<usize>,
-    on_result: impl FnMut(u64, &RunResult) -> bool + Send,
+    mut on_result: impl FnMut(u64, &RunResult) -> bool + Send,
+) {
+    let run = |seed| Job::of_seed(seed, args).run(&Recorder::default());
+    in_parallel(seeds, jobs, run, |seed, result| on_result(seed, &result));
+}
+
+/// The same for any `run` that catches its panics. Each gets a thread of its own, so that no
+/// thread-local leaks from one to the next.
+pub(super) fn in_parallel<T: Send>(
+    seeds: impl Iterator<Item = u64> + Send,
+    jobs: Option<usize>,
+    run: impl Fn(u64) -> T + Sync,
+    on_result: impl FnMut(u64, T) -> bool + Send,
 ) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let seeds = Mutex::new(seeds);
@@ -59,9 +72,10 @@ pub(super) fn run_all(
                 while !stop.load(Ordering::Relaxed)
                     && let Some(seed) = next()
                 {
-                    let result = Job::of_seed(seed, args).run_in_thread();
+                    let result = std::thread::scope(|scope| scope.spawn(|| run(seed)).join())
+                        .expect("a run's panic is caught inside");
                     // Report before this thread takes another seed, whose run might be wasted.
-                    if !on_result.lock().expect("the lock is not poisoned")(seed, &result) {
+                    if !on_result.lock().expect("the lock is not poisoned")(seed, result) {
                         stop.store(true, Ordering::Relaxed);
                     }
                 }

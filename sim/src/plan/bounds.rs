@@ -50,7 +50,7 @@ impl Plan {
             slack: request + RETRANSMISSIONS,
             session: ms(self.session_ms),
             lag: ms(self.lag_ms),
-            disk_stall: ms(if self.seed.is_multiple_of(3) { 500 } else { 2_000 }),
+            disk_stall: ms(self.disk_stall_ms),
             quorum_fetch: ms(fetch),
             election: 2 * (ms(fetch) + ms(timeout)) + 3 * (2 * ms(election) + ms(backoff)),
             quorum_request: ms(timeout),

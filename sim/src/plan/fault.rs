@@ -8,7 +8,7 @@ pub(crate) const DRIFT_MAX: i64 = 50_000;
 
 /// A fault that the simulator can inject. Durations are in nanoseconds unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Fault {
     /// The node's process crashes and is restarted.
     Kill {

@@ -107,12 +107,26 @@ impl Plan {
             has_static_streams_members: rng::stream(seed, "static streams members")
                 .random_ratio(2, 3),
             tiering: tiering::tiering(seed),
+            transactions: None,
+            share_group: None,
+            streams_group: None,
+            security: None,
+            kafka: None,
+            has_small_limits: false,
+            has_small_groups: false,
+            prefers_defaults: false,
+            closes_idle_connections: false,
+            journal_bytes: 0,
+            recovery_bytes: 0,
+            disk_stall_ms: 0,
+            properties: None,
             look_at: None,
             load: LOAD,
             absent: BTreeSet::new(),
             faults: node_faults(seed, durability),
         }
         .with_topics()
+        .with_features()
     }
 
     fn with_topics(mut self) -> Self {
@@ -236,7 +250,7 @@ impl Plan {
         );
         faults = schedule::with_stalls(faults, &mut stream("stalls"));
         faults = schedule::with_stalled_disks(faults, &mut stream("stalled disks"));
-        faults.extend(delays::delays(self.transactions().is_some(), &mut stream("message delays")));
+        faults.extend(delays::delays(self.transactions.is_some(), &mut stream("message delays")));
         faults = schedule::with_late_metadata(faults, &mut stream("late metadata"));
         faults = schedule::with_laggards(faults, self.lag_ms, &mut stream("laggards"));
         faults = schedule::with_relocations(faults, &mut stream("relocations"));

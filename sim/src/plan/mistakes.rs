@@ -80,7 +80,7 @@ pub(super) fn mistake(plan: &Plan, rng: &mut Rng) -> Option<(u64, Fault)> {
             Mistake::AllowsEveryone,
         ],
     );
-    let mistake = if plan.security().is_some() && rng.random_ratio(3, 4) {
+    let mistake = if plan.security.is_some() && rng.random_ratio(3, 4) {
         of_access
     } else {
         Mistake::ShortRetention

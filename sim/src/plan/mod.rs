@@ -7,6 +7,7 @@ mod compaction;
 mod delays;
 mod describe;
 mod fault;
+mod features;
 mod fetchers;
 mod generate;
 mod group;
@@ -40,6 +41,7 @@ use std::time::Duration;
 pub use compaction::CompactionKnobs;
 pub(crate) use fault::DRIFT_MAX;
 pub use fault::{CorruptFile, Fault, FileKind};
+pub use features::KafkaKnobs;
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
 pub use mistakes::Mistake;
@@ -47,10 +49,11 @@ pub(crate) use names::{CLUSTER, LOG_DIRS, controller_endpoint};
 pub(crate) use plain::SIMPLER;
 pub use quorum::{QuorumKnobs, QuorumTimeouts};
 pub(crate) use schedule::STALL_BEYOND_LOAD;
+pub use security::SecurityKnobs;
 pub use tiering::{TieringKnobs, WrongBucket};
 pub use topics::TopicKnobs;
 pub use traffic::Traffic;
-pub use transactions::DeadLetterKnobs;
+pub use transactions::{DeadLetterKnobs, ShareKnobs, ShareReset, StreamsKnobs, TransactionKnobs};
 
 /// The path of [`Fault`] in the manual of release 1a180d84.
 ///
@@ -185,6 +188,45 @@ pub struct Plan {
     /// Tiered storage, if the run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiering: Option<TieringKnobs>,
+    /// Transactional clients, if the run has them.
+    #[serde(default)]
+    pub transactions: Option<TransactionKnobs>,
+    /// A share group that reads their topics.
+    #[serde(default)]
+    pub share_group: Option<ShareKnobs>,
+    /// A streams group that reads their topics.
+    #[serde(default)]
+    pub streams_group: Option<StreamsKnobs>,
+    /// An authorizer, SASL and quotas.
+    #[serde(default)]
+    pub security: Option<SecurityKnobs>,
+    /// Set if some nodes of the mesh imitate Apache Kafka.
+    #[serde(default)]
+    pub kafka: Option<KafkaKnobs>,
+    /// Whether the limits on producers and groups are small enough to be reached.
+    #[serde(default)]
+    pub has_small_limits: bool,
+    /// Whether a consumer group is limited to three members, which some exceed.
+    #[serde(default)]
+    pub has_small_groups: bool,
+    /// Whether the nodes' files omit the replication settings, if the defaults are the same.
+    #[serde(default)]
+    pub prefers_defaults: bool,
+    /// Whether `connections.max.idle.ms` is short. Only the madsim tier has idle connections.
+    #[serde(default)]
+    pub closes_idle_connections: bool,
+    /// `log.journal.bytes`
+    #[serde(default)]
+    pub journal_bytes: u64,
+    /// `log.recovery.interval.bytes`
+    #[serde(default)]
+    pub recovery_bytes: u64,
+    /// `log.dir.stall.timeout.ms`
+    #[serde(default)]
+    pub disk_stall_ms: u64,
+    /// The nodes' properties, in place of those that the other fields would give them.
+    #[serde(skip)]
+    pub properties: Option<Vec<(&'static str, String)>>,
     /// When to record the state of all nodes.
     pub look_at: Option<u64>,
     /// How long clients run before the cluster is healed and drained, in ns.

@@ -3,12 +3,10 @@
 use super::NODE;
 use crate::plan::Plan;
 use crate::plan::{CLUSTER, GROUP_BYTES_MAX, controller_endpoint, limits};
-use crate::random::Random as _;
 use bytes::Bytes;
 use klamm_config::{Durability, quorum};
 use klamm_metadata::quorum::Replica as Voter;
 use klamm_protocol::id::{BrokerId, Uuid};
-use klamm_protocol::rng;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::records::control::first_checkpoint as first_checkpoint_of;
 use klamm_store::{Identity, MetaProperties, Options as StoreOptions};
@@ -24,14 +22,17 @@ type Properties = Vec<(&'static str, String)>;
 
 /// A node's properties.
 pub(crate) fn properties(plan: &Plan, node: u32) -> Properties {
+    if let Some(given) = &plan.properties {
+        return given.iter().cloned().chain((plan.nodes > 1).then(|| quorum_of(plan))).collect();
+    }
     let mut all = base_properties(plan);
     add_metadata_log_properties(plan, node, &mut all);
     add_consumer_group_properties(plan, &mut all);
     add_timeouts_and_fetch_sizes(plan, &mut all);
     add_workload_properties(plan, &mut all);
-    all.extend(plan.security().into_iter().flat_map(|knobs| knobs.properties()));
+    all.extend(plan.security.into_iter().flat_map(|knobs| knobs.properties()));
     all.extend(plan.tiering.into_iter().flat_map(|knobs| knobs.properties()));
-    if plan.has_small_limits() {
+    if plan.has_small_limits {
         all.extend(limits::PROPERTIES.map(|(key, limit)| (key, limit.to_string())));
     }
     if plan.idles {
@@ -54,17 +55,8 @@ fn base_properties(plan: &Plan) -> Properties {
     };
     vec![
         ("log.durability", durability.to_owned()),
-        // No journal, one that is always checkpointing, and two that last longer.
-        (
-            "log.journal.bytes",
-            [0, 8 << 10, 64 << 10, 1 << 20][rng::stream(plan.seed, "journal").random_range(0..4)]
-                .to_string(),
-        ),
-        (
-            "log.recovery.interval.bytes",
-            [1_500, 6_000, 16 << 20][rng::stream(plan.seed, "recovery").random_range(0..3)]
-                .to_string(),
-        ),
+        ("log.journal.bytes", plan.journal_bytes.to_string()),
+        ("log.recovery.interval.bytes", plan.recovery_bytes.to_string()),
         ("num.partitions", "2".to_owned()),
         ("offsets.topic.num.partitions", "2".to_owned()),
         ("transaction.state.log.num.partitions", "2".to_owned()),
@@ -86,10 +78,9 @@ fn base_properties(plan: &Plan) -> Properties {
         ("group.max.bytes", GROUP_BYTES_MAX.to_string()),
         // A broker that starts during an outage must outlast it.
         ("initial.broker.registration.timeout.ms", i32::MAX.to_string()),
-        // In a quarter of the runs, some groups exceed the maximum size.
         (
             "group.max.size",
-            if plan.seed % 4 == 1 && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned(),
+            if plan.has_small_groups && !plan.groups.is_empty() { "3" } else { "1000" }.to_owned(),
         ),
     ]
 }
@@ -119,7 +110,10 @@ fn add_consumer_group_properties(plan: &Plan, all: &mut Properties) {
     let heartbeat_keys =
         ["group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"];
     all.extend(heartbeat_keys.map(|key| (key, (session / 4).to_string())));
-    all.push(("group.consumer.max.size", if plan.seed % 4 == 1 { "3" } else { "1000" }.to_owned()));
+    all.push((
+        "group.consumer.max.size",
+        if plan.has_small_groups { "3" } else { "1000" }.to_owned(),
+    ));
 }
 
 fn add_timeouts_and_fetch_sizes(plan: &Plan, all: &mut Properties) {
@@ -151,7 +145,7 @@ fn add_workload_properties(plan: &Plan, all: &mut Properties) {
         all.push(("log.cleaner.max.compaction.lag.ms", knobs.max_lag_ms.to_string()));
         all.push(("log.cleaner.dedupe.buffer.size", knobs.key_bytes.to_string()));
     }
-    if let Some(knobs) = plan.transactions() {
+    if let Some(knobs) = plan.transactions {
         all.extend(
             plan.compaction.map(|knobs| {
                 ("transaction.state.log.segment.bytes", knobs.segment_bytes.to_string())
@@ -159,27 +153,32 @@ fn add_workload_properties(plan: &Plan, all: &mut Properties) {
         );
         all.push(("transactional.id.expiration.ms", knobs.id_expiration_ms.to_string()));
     }
-    if plan.has_share_group() {
+    if plan.share_group.is_some() {
         all.push(("group.share.min.record.lock.duration.ms", "1000".to_owned()));
         all.push(("share.coordinator.state.topic.segment.bytes", "4000".to_owned()));
         all.push(("share.coordinator.state.topic.prune.interval.ms", "3000".to_owned()));
     }
-    if plan.has_streams_group() {
-        all.push(("group.streams.num.standby.replicas", (1 + plan.seed % 2).to_string()));
+    if let Some(knobs) = plan.streams_group {
+        all.push(("group.streams.num.standby.replicas", knobs.standby_replicas.to_string()));
         all.push(("group.streams.initial.rebalance.delay.ms", "300".to_owned()));
+    }
+}
+
+/// The property with which nodes find the metadata quorum.
+fn quorum_of(plan: &Plan) -> (&'static str, String) {
+    let of_voters =
+        |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
+    match plan.quorum {
+        None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
+        Some(_) => {
+            ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093")))
+        }
     }
 }
 
 /// The properties that matter only with several nodes.
 fn add_cluster_properties(plan: &Plan, all: &mut Properties) {
-    let of_voters =
-        |named: &dyn Fn(u32) -> String| plan.voters().map(named).collect::<Vec<_>>().join(",");
-    all.push(match plan.quorum {
-        None => ("controller.quorum.voters", of_voters(&|node| format!("{node}@node-{node}:9093"))),
-        Some(_) => {
-            ("controller.quorum.bootstrap.servers", of_voters(&|node| format!("node-{node}:9093")))
-        }
-    });
+    all.push(quorum_of(plan));
     if !plan.omits_replication_keys() {
         all.push(("min.insync.replicas", plan.min_isr.to_string()));
         all.push(("default.replication.factor", plan.replication.to_string()));

@@ -29,7 +29,7 @@ impl Plan {
         };
         if is_skipped
             || self.durability == Durability::PageCache
-            || self.has_kafka_dialect()
+            || self.kafka.is_some()
             || self.brokers().count() < 2
         {
             return self;

@@ -2,7 +2,7 @@
 //! compare the tiers.
 
 use super::Plan;
-use super::{ProducerKnobs, TopicKnobs};
+use super::{ProducerKnobs, ShareKnobs, TopicKnobs};
 use klamm_config::Durability;
 use klamm_protocol::wire::batch::Compression;
 use std::time::Duration;
@@ -25,6 +25,19 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.producers.iter_mut().for_each(|knobs| knobs.spurious_error_percent = 0),
     |plan| plan.trim = None,
     |plan| plan.operator = None,
+    |plan| plan.security = None,
+    |plan| plan.kafka = None,
+    |plan| plan.has_small_limits = false,
+    |plan| plan.has_small_groups = false,
+    |plan| plan.prefers_defaults = false,
+    |plan| plan.closes_idle_connections = false,
+    |plan| (plan.transactions, plan.share_group, plan.streams_group) = (None, None, None),
+    |plan| plan.share_group = None,
+    |plan| plan.share_group = plan.share_group.and(Some(ShareKnobs::SIMPLEST)),
+    |plan| plan.streams_group = None,
+    |plan| plan.journal_bytes = 1 << 20,
+    |plan| plan.recovery_bytes = 16 << 20,
+    |plan| plan.disk_stall_ms = 2_000,
     |plan| plan.metadata = None,
     |plan| plan.fetch_sessions = None,
     |plan| plan.compaction = None,

@@ -119,7 +119,7 @@ impl Profile {
             Self::DeadLetters => plan.dead_letters().map_or(0, |knobs| {
                 doubled_by(&[knobs.has_mistakes, knobs.has_mistakes, plan.is_light])
             }),
-            Self::Streams if !plan.has_streams_group() || !plan.has_static_streams_members => 0,
+            Self::Streams if plan.streams_group.is_none() || !plan.has_static_streams_members => 0,
             Self::Streams => doubled_by(&[plan.is_light]),
             // Heavy traffic makes these runs very slow.
             Self::Copies | Self::CatchUps | Self::Deletions | Self::Outages | Self::Snapshots
@@ -134,7 +134,7 @@ impl Profile {
             Self::Outages if !loses_page_cache_after_kills(plan) => 0,
             Self::Outages => doubled_by(&[plan.controllers == 0, plan.segment_bytes > 4_000]),
             Self::Timeouts
-                if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security().is_some() =>
+                if plan.session_ms.min(plan.lag_ms) < 9_000 || plan.security.is_some() =>
             {
                 return 0;
             }
@@ -319,7 +319,7 @@ fn tiering(plan: &Plan) -> usize {
         plan.is_light,
         plan.is_light,
         has_faults,
-        plan.transactions().is_some(),
+        plan.transactions.is_some(),
         plan.relay > 0,
     ])
 }
@@ -328,7 +328,7 @@ fn moves_during_cleanup(plan: &Plan) -> usize {
     let Some((knobs, every)) = plan.compaction.zip(plan.move_dirs) else { return 0 };
     let has_retention = plan.trim.is_some_and(|trim| trim.retention.is_some());
     let is_slow = plan.throttle.is_some();
-    let has_transactions = plan.transactions().is_some();
+    let has_transactions = plan.transactions.is_some();
     doubled_by(&[
         every <= SECOND,
         is_slow,

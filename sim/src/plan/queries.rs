@@ -1,9 +1,7 @@
 //! Facts that follow from a plan's fields.
 
 use super::{Fault, Plan};
-use crate::random::Random as _;
 use klamm_config::Durability;
-use klamm_protocol::rng;
 use std::time::Duration;
 
 impl Plan {
@@ -12,18 +10,14 @@ impl Plan {
         self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { .. }))
     }
 
-    /// Whether some nodes of the mesh imitate Apache Kafka.
-    pub(crate) fn has_kafka_dialect(&self) -> bool {
-        self.seed % 4 == 1
-    }
-
-    /// Whether those also announce none of klamm's extensions. These protect against the loss of a
-    /// replica's data, which Kafka does not survive in the same way (docs/guide/migrate.md).
+    /// Whether the nodes that imitate Kafka announce none of klamm's extensions. These protect
+    /// against the loss of a replica's data, which Kafka does not survive in the same way
+    /// (docs/guide/migrate.md).
     pub(crate) fn has_kafka_without_extensions(&self) -> bool {
         let loses_data = |fault: &Fault| {
             matches!(fault, Fault::Rot { .. } | Fault::Spoil { .. }) || fault.destroys_disk()
         };
-        self.has_kafka_dialect()
+        self.kafka.is_some()
             && self.durability == Durability::Fsync
             && !self.faults.iter().any(|(_, fault)| loses_data(fault))
     }
@@ -97,15 +91,13 @@ impl Plan {
         self.controllers + 1..=self.nodes
     }
 
-    /// Whether `default.replication.factor` and `min.insync.replicas` are unset: in half of the
-    /// plans for which the defaults are the same.
+    /// Whether `default.replication.factor` and `min.insync.replicas` are unset.
     pub(crate) fn omits_replication_keys(&self) -> bool {
         // A cluster that is formatted with fewer voters has fewer replicas by default until the
         // others have joined.
         let has_three =
             self.brokers().count() >= 3 && (self.controllers > 0 || self.quorum.is_none());
-        let has_defaults = (self.replication, self.min_isr) == (3, 2) && self.operator.is_some();
-        has_three && has_defaults && rng::stream(self.seed, "replication keys").random_bool(0.5)
+        self.prefers_defaults && has_three && (self.replication, self.min_isr) == (3, 2)
     }
 
     /// The ids of the nodes that are or may become voters of the metadata quorum.

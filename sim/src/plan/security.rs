@@ -1,9 +1,10 @@
 //! The runs that have an authorizer, SASL and quotas, and their principals.
 
-use super::Plan;
+use super::{Plan, serialize};
 use crate::random::Random as _;
 use klamm_metadata::security::{ALLOW_EVERYONE, AUTHORIZER, STANDARD_AUTHORIZER, SUPER_USERS};
 use klamm_protocol::rng;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The broker listener that requires authentication.
@@ -34,33 +35,33 @@ pub(crate) fn user_of(client: u32) -> Option<&'static str> {
         .then(|| USERS[(client - FIRST_USER) as usize % USERS.len()])
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SecurityKnobs {
+/// The security of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SecurityKnobs {
     /// `allow.everyone.if.no.acl.found`. The other clients are then no super users, so that all
     /// their requests are authorized too.
-    pub(crate) allows_by_default: bool,
+    pub allows_by_default: bool,
     /// The longest pause between two changes.
-    pub(crate) think: Duration,
-    /// A topic with records that users also fetch. It gets ACLs only if the other clients are super
-    /// users.
-    pub(crate) shared_topic: &'static str,
+    #[serde(with = "serialize::ns")]
+    pub think: Duration,
 }
 
 impl Plan {
-    /// A third of all plans are secured. This follows from the seed, and goes when the plan is
-    /// shrunk to no operator.
-    pub(crate) fn security(&self) -> Option<SecurityKnobs> {
-        let rng = &mut rng::stream(self.seed, "security");
-        let think = Duration::from_nanos(self.operator?);
-        rng.random::<bool>().then(|| SecurityKnobs {
-            allows_by_default: rng.random(),
-            think,
-            shared_topic: self.shared_topic().unwrap_or("t0"),
-        })
+    /// A topic with records that users also fetch. It gets ACLs only if the other clients are super
+    /// users.
+    pub(crate) fn topic_of_users(&self) -> &'static str {
+        self.shared_topic().unwrap_or("t0")
     }
 }
 
 impl SecurityKnobs {
+    pub(super) fn draw(seed: u64, think_ns: u64) -> Option<Self> {
+        let rng = &mut rng::stream(seed, "security");
+        let think = Duration::from_nanos(think_ns);
+        rng.random::<bool>().then(|| Self { allows_by_default: rng.random(), think })
+    }
+
     pub(crate) fn properties(self) -> [(&'static str, String); 3] {
         let super_users = "User:ANONYMOUS;User:node".to_owned();
         [

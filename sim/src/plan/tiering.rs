@@ -64,7 +64,7 @@ pub enum WrongBucket {
 /// A quarter of the seeds, except those in which some nodes imitate Kafka.
 pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
     let rng = &mut rng::stream(seed, "tiering");
-    let is_tiered = rng.random_ratio(1, 4) && seed % 4 != 1;
+    let is_tiered = rng.random_ratio(1, 4) && super::KafkaKnobs::of_seed(seed).is_none();
     let outage = rng.random_range(0..LOAD);
     let mistakes = &mut rng::stream(seed, "wrong bucket");
     let swap = mistakes.random_range(4 * SECOND..LOAD);

@@ -2,7 +2,7 @@
 //! traffic therefore tests several times as many faults per second, and also covers idle logs and
 //! epochs without records. Heavy traffic covers long queues and thousands of segments.
 
-use super::Plan;
+use super::{Plan, TransactionKnobs};
 use crate::random::Random as _;
 use clap::ValueEnum;
 use klamm_protocol::rng;
@@ -31,6 +31,7 @@ impl Plan {
             Traffic::Light => true,
             Traffic::Heavy => false,
         };
-        Self { is_light, ..self }
+        let transactions = self.transactions.and(TransactionKnobs::draw(self.seed, is_light));
+        Self { is_light, transactions, ..self }
     }
 }

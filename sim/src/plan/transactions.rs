@@ -1,9 +1,10 @@
-//! The transactional clients of a run.
+//! The transactional clients of a run, and the share and streams groups that read their topics.
 
 use super::Plan;
-use super::pick;
+use super::{pick, serialize};
 use crate::random::Random as _;
 use klamm_protocol::rng;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The transactions' input, which a processor copies to `OUTPUT`.
@@ -14,26 +15,96 @@ pub(crate) const OUTPUT: &str = "txn-out";
 pub(crate) const KEYED: &str = "txn-keyed";
 pub(crate) const SHARE_STATE: &str = "__share_group_state";
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct TransactionKnobs {
+/// The transactional clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransactionKnobs {
     /// `transaction.timeout.ms`
-    pub(crate) timeout: Duration,
+    #[serde(with = "serialize::ns")]
+    pub timeout: Duration,
     /// The longest pause between two transactions of a writer.
-    pub(crate) think: Duration,
+    #[serde(with = "serialize::ns")]
+    pub think: Duration,
     /// The percentage of requests that are sent a second time, later and on another connection.
-    pub(crate) duplicates: u32,
+    pub duplicates: u32,
     /// Whether each transactional id has a second process that fences the first now and then.
-    pub(crate) has_rivals: bool,
+    pub has_rivals: bool,
     /// `transactional.id.expiration.ms`
-    pub(crate) id_expiration_ms: u64,
+    pub id_expiration_ms: u64,
     /// Whether the brokers recompress the batches.
-    pub(crate) is_recompressed: bool,
+    pub is_recompressed: bool,
     /// Whether an operator sets `transaction.version` to 0, which an upgraded cluster has.
-    pub(crate) is_downgraded: bool,
+    pub is_downgraded: bool,
+}
+
+impl TransactionKnobs {
+    pub(super) fn draw(seed: u64, is_light: bool) -> Option<Self> {
+        let rng = &mut rng::stream(seed, "transactions");
+        rng.random_ratio(2, 3).then(|| Self {
+            timeout: Duration::from_millis(*pick(rng, &[1_000, 4_000])),
+            think: Duration::from_millis(if is_light { 800 } else { *pick(rng, &[50, 300]) }),
+            duplicates: *pick(rng, &[0, 10, 40]),
+            has_rivals: rng.random(),
+            id_expiration_ms: *pick(rng, &[2_000, 604_800_000, 604_800_000]),
+            is_recompressed: rng.random_ratio(1, 3),
+            is_downgraded: rng.random_ratio(1, 4),
+        })
+    }
+}
+
+/// A share group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ShareKnobs {
+    /// `share.auto.offset.reset`
+    pub reset: ShareReset,
+    /// Whether `share.isolation.level` is `read_committed`.
+    pub reads_committed: bool,
+    /// Whether members renew locks.
+    pub renews: bool,
+    /// `share.renew.acknowledge.enable`
+    pub may_renew: bool,
+}
+
+/// Where a share group starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ShareReset {
+    /// At the log start offset.
+    Earliest,
+    /// At the high watermark.
+    Latest,
+    /// At the records of the last second.
+    ByDuration,
+}
+
+impl ShareKnobs {
+    pub(super) const SIMPLEST: Self =
+        Self { reset: ShareReset::Earliest, reads_committed: true, renews: false, may_renew: true };
+
+    pub(super) fn draw(seed: u64) -> Self {
+        use ShareReset::{ByDuration, Earliest, Latest};
+        let stream = |name| rng::stream(seed, name);
+        Self {
+            reset: *pick(&mut stream("share reset"), &[Earliest, Earliest, Latest, ByDuration]),
+            reads_committed: stream("share isolation").random_ratio(3, 4),
+            renews: stream("share renewals").random_ratio(7, 8),
+            may_renew: stream("share renewals enabled").random_ratio(7, 8),
+        }
+    }
+}
+
+/// A streams group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StreamsKnobs {
+    /// `group.streams.num.standby.replicas`
+    pub standby_replicas: u32,
 }
 
 /// The dead letters of a share group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct DeadLetterKnobs {
     /// `errors.deadletterqueue.copy.record.enable`
     pub copies_records: bool,
@@ -50,52 +121,23 @@ impl DeadLetterKnobs {
 }
 
 impl Plan {
-    /// A third of all plans have transactions. They follow from the seed, and go when the plan is
-    /// shrunk to one reader.
-    pub(crate) fn transactions(&self) -> Option<TransactionKnobs> {
-        let rng = &mut rng::stream(self.seed, "transactions");
-        (self.readers > 1 && rng.random_ratio(2, 3)).then(|| TransactionKnobs {
-            timeout: Duration::from_millis(*pick(rng, &[1_000, 4_000])),
-            think: Duration::from_millis(if self.is_light { 800 } else { *pick(rng, &[50, 300]) }),
-            duplicates: *pick(rng, &[0, 10, 40]),
-            has_rivals: rng.random(),
-            id_expiration_ms: *pick(rng, &[2_000, 604_800_000, 604_800_000]),
-            is_recompressed: rng.random_ratio(1, 3),
-            is_downgraded: rng.random_ratio(1, 4),
-        })
-    }
-
     /// The topic of the transactional workload on which other clients may write, delete records and
     /// change configs.
     pub(crate) fn shared_topic(&self) -> Option<&'static str> {
-        self.transactions().filter(|_| self.shares_topics).map(|_| KEYED)
+        self.transactions.filter(|_| self.shares_topics).map(|_| KEYED)
     }
 
-    /// Whether a share group reads the transactional topics.
-    pub(crate) fn has_share_group(&self) -> bool {
-        self.transactions().is_some()
-            && !self.has_small_limits()
-            && rng::stream(self.seed, "share group").random_ratio(1, 3)
-    }
-
-    /// The settings of that group's dead letters, if it has them.
+    /// The settings of the share group's dead letters, if it has them.
     pub(crate) fn dead_letters(&self) -> Option<DeadLetterKnobs> {
-        self.dead_letters.filter(|_| self.has_share_group())
-    }
-
-    /// Whether a streams group reads them.
-    pub(crate) fn has_streams_group(&self) -> bool {
-        self.transactions().is_some()
-            && !self.has_small_limits()
-            && rng::stream(self.seed, "streams group").random_ratio(1, 3)
+        self.share_group.and(self.dead_letters)
     }
 
     /// The topics that only a plan with transactions has.
     pub(crate) fn transaction_topics(&self) -> impl Iterator<Item = &'static str> + use<> {
         let own = self
-            .transactions()
+            .transactions
             .into_iter()
             .flat_map(|_| [INPUT, OUTPUT, KEYED, klamm_protocol::topic::name::TRANSACTIONS_TOPIC]);
-        own.chain(self.has_share_group().then_some(SHARE_STATE))
+        own.chain(self.share_group.is_some().then_some(SHARE_STATE))
     }
 }

@@ -68,6 +68,24 @@ impl Plan {
             within("`tiering.faults`", tiering.faults, 0..=100)?;
             within("`tiering.latency`", tiering.latency, 0..=DAY_NS)?;
         }
+        if self.transactions.is_none()
+            && (self.share_group.is_some() || self.streams_group.is_some())
+        {
+            return Err("`share_group` and `streams_group` need `transactions`".to_owned());
+        }
+        if let Some(knobs) = self.transactions {
+            within("`transactions.duplicates`", knobs.duplicates, 0..=100)?;
+            within(
+                "`transactions.think` in ns",
+                knobs.think.as_nanos(),
+                1_000_000..=DAY_NS.into(),
+            )?;
+        }
+        if let Some(knobs) = self.security {
+            within("`security.think` in ns", knobs.think.as_nanos(), 1_000_000..=DAY_NS.into())?;
+        }
+        within("`kafka.nodes`", self.kafka.map_or(1, |knobs| knobs.nodes), 1..=7)?;
+        within("`disk_stall_ms`", self.disk_stall_ms, 1..=3_600_000)?;
         self.validate_faults()?;
         let fixed = properties(self, self.nodes)
             .into_iter()

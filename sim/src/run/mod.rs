@@ -15,4 +15,5 @@ pub use mesh::apps::Ended;
 pub(crate) use mesh::apps::{Apps, run_apps};
 pub(crate) use mesh::large::{Size, run_large};
 pub use mesh::run_plan;
+pub(crate) use mesh::scenario::{ScenarioRun, run_scenario};
 pub(crate) use mesh::{run_with_features, wait_for};

@@ -102,8 +102,19 @@ impl Tape {
     /// # Errors
     /// Describes what is wrong, and where.
     pub fn decode(text: &str) -> Result<Self, String> {
-        serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        Self::parse(text.trim_start_matches('\u{feff}'))
             .map_err(|error| format!("invalid tape: {error}"))
+    }
+
+    /// In the tapes of earlier releases, the seed implies some fields of the plan.
+    fn parse(text: &str) -> serde_json::Result<Self> {
+        let tape: Self = serde_json::from_str(text)?;
+        let mut plan = serde_json::to_value(tape.plan.clone().with_implied_features())?;
+        let given: Value = serde_json::from_str(text)?;
+        for (name, value) in given["plan"].as_object().into_iter().flatten() {
+            plan[name] = value.clone();
+        }
+        Ok(Self { plan: serde_json::from_value(plan)?, ..tape })
     }
 }
 
@@ -161,6 +172,27 @@ mod tests {
             let faults = text.lines().filter(|line| line.trim_start().starts_with('[')).count();
             assert!(faults >= tape.plan.faults.len(), "one fault per line:\n{text}");
         }
+    }
+
+    #[test]
+    fn missing_features_follow_from_the_seed_and_given_ones_do_not() {
+        let plan = (0..).map(Plan::general).find(|it| it.kafka.and(it.security).is_some()).unwrap();
+        let mut file = serde_json::to_value(Tape::of(plan.clone(), None)).unwrap();
+        let fields = file["plan"].as_object_mut().unwrap();
+        for name in ["kafka", "has_small_groups", "journal_bytes"] {
+            fields.remove(name).unwrap();
+        }
+        fields["security"] = Value::Null;
+        let expected = Plan { security: None, has_small_groups: true, ..plan };
+        assert_eq!(Tape::decode(&file.to_string()).unwrap().plan, expected);
+    }
+
+    #[test]
+    fn a_fault_with_an_unknown_field_is_refused() {
+        let faults = vec![(1, crate::plan::Fault::Kill { after: 0, down: 3 })];
+        let text = Tape::of(Plan { faults, ..Plan::general(1) }, None).encode();
+        let error = Tape::decode(&text.replace("\"kill\":{", "\"kill\":{\"node\":1,")).unwrap_err();
+        assert!(error.contains("unknown field `node`"), "{error}");
     }
 
     #[test]

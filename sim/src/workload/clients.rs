@@ -277,7 +277,7 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
         });
     }
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
-    all.extend(plan.transactions().into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
+    all.extend(plan.transactions.into_iter().flat_map(|_| transaction_topics(plan, &knobs)));
     if plan.tiering.is_some_and(|knobs| knobs.enabled_at.is_none()) {
         for topic in &mut all {
             if may_be_tiered(topic) {
@@ -316,7 +316,7 @@ fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
             ("message.timestamp.after.max.ms", i64::MAX.to_string()),
         ]);
         configs.extend(
-            plan.transactions()
+            plan.transactions
                 .filter(|it| it.is_recompressed)
                 .map(|_| ("compression.type", "snappy".to_owned())),
         );

@@ -3,7 +3,9 @@
 
 use super::SharedState;
 use super::connection::Connection;
+use super::script::ScriptActor;
 use super::task::{Task, TaskClient};
+use super::tier_offsets;
 use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
@@ -36,7 +38,7 @@ pub(crate) struct Uploaded {
 }
 
 impl Uploaded {
-    fn lock(&self) -> MutexGuard<'_, Ends> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Ends> {
         self.ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -60,7 +62,8 @@ impl Uploaded {
     }
 }
 
-/// `topics` are those that may be tiered. Tiering is also disabled now and then on `expendable`.
+/// `topics` are those that may be tiered. Now and then, uploads are paused on one of them, and
+/// tiering is disabled on `expendable`.
 pub(super) fn clients(
     plan: &Plan,
     at: &[Address],
@@ -91,11 +94,19 @@ pub(super) fn clients(
             },
         ))
     });
-    [(ClientId(632), Box::new(TaskClient::new(at.to_vec(), reader)) as BoxedActor)]
-        .into_iter()
-        .chain(operator.map(|it| (ClientId(633), it)))
-        .collect()
+    let plan = plan.clone();
+    let lookups =
+        ScriptActor::new(shared, Duration::from_secs(3), |script| tier_offsets::run(script, plan));
+    [
+        (ClientId(632), Box::new(TaskClient::new(at.to_vec(), reader)) as BoxedActor),
+        (ClientId(634), Box::new(lookups)),
+    ]
+    .into_iter()
+    .chain(operator.map(|it| (ClientId(633), it)))
+    .collect()
 }
+
+const COPY_DISABLE: &str = "remote.log.copy.disable";
 
 struct Enabler {
     shared: SharedState,
@@ -119,13 +130,23 @@ impl Task for Enabler {
             value: Some(value.to_owned()),
         };
         let disabled = self.expendable.as_ref().filter(|_| self.rng.random_ratio(1, 3));
+        let paused = self.topics.get(self.rng.random_range(0..2 * self.topics.len()));
         let resource = |topic: &String| {
             let configs = if disabled == Some(topic) {
                 [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")]
                     .map(set)
                     .into()
+            } else if paused == Some(topic) {
+                [
+                    (COPY_DISABLE, "true"),
+                    ("local.retention.ms", "-2"),
+                    ("local.retention.bytes", "-2"),
+                ]
+                .map(set)
+                .into()
             } else {
-                self.configs.iter().map(|(name, value)| set((name, value))).collect()
+                let configs = self.configs.iter().map(|(name, value)| (*name, &**value));
+                configs.chain([(COPY_DISABLE, "false")]).map(set).collect()
             };
             AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
         };

@@ -5,4 +5,5 @@ mod app;
 mod commands;
 mod model;
 mod report;
+mod scenario;
 mod store;

@@ -86,7 +86,7 @@ impl Oracle {
     pub(crate) fn enable_coordinator_checks(&mut self, plan: &Plan, deletions: GroupDeletions) {
         let setback_ms = plan.trusted_clock_error_ms();
         let expiration_ms =
-            plan.transactions().map_or(EXPIRATION_MS, |knobs| knobs.id_expiration_ms).cast_signed();
+            plan.transactions.map_or(EXPIRATION_MS, |knobs| knobs.id_expiration_ms).cast_signed();
         self.coordinators = Some(Box::new(Coordinators {
             setback_ms,
             expiration_ms,
@@ -404,6 +404,9 @@ impl Coordinators {
             return Ok(());
         };
         process.compared.insert(id, position);
+        if let Some(lost) = view.lost_by_loading(partition, &state) {
+            return Err(format!("a new coordinator would not load all of the state [{lost}]"));
+        }
         let mut replay = std::borrow::Cow::Borrowed(&*self.replays.entry(id).or_default());
         for batch in replica.content.range(high..).filter_map(|(_, entry)| entry.batch.as_ref()) {
             replay.to_mut().apply(batch);

@@ -59,11 +59,8 @@ impl Rule for Causes {
                     former.directory(**member) == Some(UNASSIGNED)
                         && after.directory(**member) != Some(UNASSIGNED)
                 };
-                let assigned = former
-                    .isr
-                    .iter()
-                    .filter(is_assigned)
-                    .filter(|_| facts.plan.has_kafka_dialect());
+                let assigned =
+                    former.isr.iter().filter(is_assigned).filter(|_| facts.plan.kafka.is_some());
                 self.assigned.extend(assigned.map(|member| ((id, *member), facts.now)));
                 let since = facts.ago(TWO_LONG_POLLS + facts.bounds.slack);
                 let is_starting =

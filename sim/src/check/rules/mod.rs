@@ -1,4 +1,4 @@
-//! Rules about time and causes. Each sees a run's requests, responses, metadata changes and faults,
+//! Rules about time, causes and promises. Each sees a run's requests, responses, metadata changes and faults,
 //! on both tiers.
 //!
 //! To add one, implement [`Rule`] in a file of its own, and list it in [`all`]. Its name prefixes
@@ -7,12 +7,15 @@
 mod causes;
 mod clean_restart;
 mod decisions;
+mod delete_records;
+mod electable;
 mod facts;
 mod placement;
 mod progress;
 mod refusals;
 mod response_shape;
 mod response_time;
+mod share_start;
 mod timeouts;
 mod wrong_bucket;
 
@@ -21,10 +24,12 @@ pub(super) use facts::Run;
 use decisions::Decisions;
 use facts::{Facts, Leadership};
 use klamm_core::broker::{Effect, Input, View};
+use klamm_log::partition::Partition;
 use klamm_metadata::controller::Image;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{ConnId, CorrelationId};
+use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -36,10 +41,13 @@ fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
     vec![
         ("causes", Box::new(causes::Causes::default())),
         ("clean-restart", Box::<clean_restart::CleanRestart>::default()),
+        ("delete-records", Box::<delete_records::DeleteRecords>::default()),
+        ("electable", Box::new(electable::Electable)),
         ("placement", Box::<placement::Placement>::default()),
         ("progress", Box::<progress::Progress>::default()),
         ("response-shape", Box::new(response_shape::ResponseShape)),
         ("response-time", Box::new(response_time::ResponseTime)),
+        ("share-start", Box::<share_start::ShareStart>::default()),
         ("timeouts", Box::<timeouts::Timeouts>::default()),
     ]
 }
@@ -48,6 +56,22 @@ fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
 trait Rule: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
     /// A node responds to a request. Fetches of replicas are left out.
     fn on_response(&mut self, _: Facts<'_>, _: &Exchange, _: &Response) -> Verdict {
+        Ok(())
+    }
+
+    /// The same, with the state of the node that responds.
+    fn on_promise(&mut self, _: View<'_>, _: &Exchange, _: &Response) -> Verdict {
+        Ok(())
+    }
+
+    /// An event has changed a node's replica.
+    fn on_replica(&mut self, _: View<'_>, _: &Partition) {}
+
+    /// A batch of this topic is committed.
+    fn on_commit(&mut self, _topic: &str, _: &Batch) {}
+
+    /// All responses, changes and commits of a node's event have been passed on.
+    fn after_event(&mut self) -> Verdict {
         Ok(())
     }
 
@@ -196,7 +220,10 @@ impl Rules {
             self.on_closed(node, conn);
         }
         if let Some(exchange) = exchange {
-            self.each(image, |rule, facts| rule.on_response(facts, &exchange, response));
+            self.each(image, |rule, facts| {
+                rule.on_response(facts, &exchange, response)?;
+                rule.on_promise(view, &exchange, response)
+            });
             let verdict = self.refusals.entry(node).or_default().on_response(
                 self.run.now,
                 view,
@@ -207,6 +234,18 @@ impl Rules {
                 self.violations.push(format!("refusals: {what}"));
             }
         }
+    }
+
+    pub(super) fn on_replica(&mut self, view: View<'_>, partition: &Partition) {
+        self.rules.iter_mut().for_each(|(_, rule)| rule.on_replica(view, partition));
+    }
+
+    pub(super) fn on_commit(&mut self, topic: &str, batch: &Batch) {
+        self.rules.iter_mut().for_each(|(_, rule)| rule.on_commit(topic, batch));
+    }
+
+    pub(super) fn after_event(&mut self, image: &Image) {
+        self.each(image, |rule, _| rule.after_event());
     }
 
     pub(super) fn on_closed(&mut self, node: u32, conn: ConnId) {

@@ -24,7 +24,7 @@ impl Rule for ResponseTime {
         }
         let limit = allowed.mul_f64(1.06) + facts.bounds.slack + QUEUEING;
         // Quotas delay requests on purpose.
-        if facts.since(exchange.first_since) <= limit || facts.plan.security().is_some() {
+        if facts.since(exchange.first_since) <= limit || facts.plan.security.is_some() {
             return Ok(());
         }
         // A node that is cut off from the others still has its timers.

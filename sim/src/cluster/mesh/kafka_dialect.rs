@@ -1,7 +1,7 @@
 //! Rewrites messages between nodes as Apache Kafka would send or read them. In some runs, no node
 //! can rely on klamm-specific behavior.
 
-use crate::plan::Plan;
+use crate::plan::{KafkaKnobs, Plan};
 use klamm_core::broker::View;
 use klamm_log::partition::METADATA_TOPIC;
 use klamm_metadata::controller::Image;
@@ -39,13 +39,8 @@ pub(crate) struct KafkaDialect {
 
 impl KafkaDialect {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
-        let seed = plan.seed;
-        let lacks_extensions = plan.has_kafka_without_extensions();
-        plan.has_kafka_dialect().then_some(Self {
-            nodes: seed / 8 % 7 + 1,
-            is_old: seed % 8 == 5,
-            lacks_extensions,
-        })
+        let KafkaKnobs { nodes, is_old } = plan.kafka?;
+        Some(Self { nodes, is_old, lacks_extensions: plan.has_kafka_without_extensions() })
     }
 
     /// Only the codec drops the fields that an older version does not have.

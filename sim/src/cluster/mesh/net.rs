@@ -158,13 +158,18 @@ impl Mesh {
     /// Holds the messages from one node to another until `until`. The reverse direction is
     /// unaffected.
     pub(crate) fn cut_one_way(&mut self, from: u32, to: u32, until: u64) {
+        self.block(actor::as_client(from), actor::as_client(to), until);
+    }
+
+    /// The same for any ends of the network.
+    pub(crate) fn block(&mut self, from: ClientId, to: ClientId, until: u64) {
         self.record_network_fault(
-            (actor::as_client(from), actor::as_client(to)),
+            (from, to),
             until,
             "one-way",
             "traffic is blocked in one direction",
         );
-        self.net.cuts.insert((actor::as_client(from), actor::as_client(to)), until);
+        self.net.cuts.insert((from, to), until);
     }
 
     /// Delays messages between two nodes by up to `by` until `until`.

@@ -356,7 +356,7 @@ impl Runner {
                 self.hold_metadata(node, from..lasts);
                 for follower in self.plan.brokers() {
                     let until = self.rng.random_range(from..=lasts);
-                    let port = self.plan.security().map_or(host::address(node).port, |_| SASL_PORT);
+                    let port = self.plan.security.map_or(host::address(node).port, |_| SASL_PORT);
                     self.hold_fetches(follower, (node, port), 0..until);
                 }
             }

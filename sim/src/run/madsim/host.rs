@@ -56,7 +56,7 @@ pub(super) fn ip(node: u32) -> IpAddr {
 
 /// `connections.max.idle.ms`, in the runs that set it.
 pub(super) fn idle_max(plan: &Plan) -> Option<Duration> {
-    plan.seed.is_multiple_of(2).then_some(Duration::from_secs(12))
+    plan.closes_idle_connections.then_some(Duration::from_secs(12))
 }
 
 /// The machine.
@@ -263,7 +263,7 @@ fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
     let host = name(node);
     let (clients, quorum) =
         (format!("PLAINTEXT://{host}:9092"), format!("CONTROLLER://{host}:9093"));
-    let clients = if plan.security().is_some() {
+    let clients = if plan.security.is_some() {
         format!("{clients},{SASL_LISTENER}://{host}:{SASL_PORT}")
     } else {
         clients
@@ -290,7 +290,7 @@ fn configure(plan: &Plan, node: u32, mistake: Option<Mistake>) -> Config {
         of_plan.retain(|(name, _)| *name != key);
         of_plan.extend(value.map(|value| (key, value)));
     }
-    let of_sasl = plan.security().into_iter().flat_map(|_| sasl_properties());
+    let of_sasl = plan.security.into_iter().flat_map(|_| sasl_properties());
     for (key, value) in own.into_iter().chain(of_plan).chain(of_sasl) {
         given.option(&format!("{key}={value}")).expect("it has an equals sign");
     }

@@ -54,6 +54,9 @@ impl Runner {
         let is_silent = !matches!(outage, Outage::Crash(_) | Outage::CrashWhileJoining(_));
         let limit = if is_silent {
             ELECTION_LIMIT + self.plan.session_ms * 1_000_000 + LIMIT
+        } else if self.plan.kafka.is_some_and(|knobs| knobs.is_old) {
+            // Without pre-votes, the voters may split their votes and wait for a timeout.
+            ELECTION_LIMIT
         } else {
             LIMIT
         };

@@ -44,7 +44,7 @@ impl Runner {
 
     /// Returns whether the fault is already known to take effect. The others are counted when they
     /// do.
-    fn apply(&mut self, fault: Fault, node: u32, client: ClientId) -> bool {
+    pub(super) fn apply(&mut self, fault: Fault, node: u32, client: ClientId) -> bool {
         let now = self.mesh.now();
         match fault {
             Fault::Kill { after, down } => self.crash_soon(node, after, down, false),
@@ -328,9 +328,14 @@ impl Runner {
 
     /// Destroys a node's disk, unless that would lose data permanently.
     fn wipe(&mut self, node: u32, down: u64, name: &'static str) {
-        if !self.can_spare(node) || self.mesh.node(node).broker().is_none() {
-            return;
+        if self.can_spare(node) && self.is_up(node) {
+            self.replace_disks(node, down);
+            self.state(node).ledger.count_effective(name);
         }
+    }
+
+    /// Stops a node, which then starts on newly formatted disks.
+    pub(super) fn replace_disks(&mut self, node: u32, down: u64) {
         self.mesh.crash(node, true);
         self.count_disk_faults(node);
         let state = self.state(node);
@@ -340,7 +345,6 @@ impl Runner {
         self.mesh.replace(node, formatted(&self.plan, &self.decider, node, formats));
         self.mesh.oracle().on_formatted(node, nodes::metadata_directory(node, formats));
         self.publish_directory_id(node, formats);
-        self.state(node).ledger.count_effective(name);
     }
 
     /// Puts the copies of disks back, as soon as the cluster can survive that.

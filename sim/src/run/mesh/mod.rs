@@ -6,6 +6,7 @@ mod failover;
 mod faults;
 pub(super) mod large;
 mod reboot;
+pub(super) mod scenario;
 mod tier;
 
 use crate::check::Oracle;
@@ -15,7 +16,7 @@ use crate::cluster::mesh::kafka_dialect::KafkaDialect;
 use crate::cluster::mesh::{Counts, Mesh, NetworkConfig, Step, Swaps};
 use crate::cluster::node::{Node, Spec};
 use crate::plan::security::{SASL_LISTENER, SASL_PORT};
-use crate::plan::{CLUSTER, LOG_DIRS, NODE, controller_endpoint, nodes};
+use crate::plan::{CLUSTER, LOG_DIRS, NODE, SECOND, controller_endpoint, nodes};
 use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
 use crate::report::outcome::{Outcome, RunEnd};
@@ -389,14 +390,15 @@ impl Runner {
         } else {
             self.state(node).ledger.on_halt(why, fault_counts)
         };
+        self.state(node).down = injection::HALTED_DOWN;
         match verdict {
-            Err(violation) => self.violations.push(format!("node {node}: {violation}")),
-            Ok(power) => {
-                self.state(node).down = injection::HALTED_DOWN;
-                if power {
-                    self.mesh.power_off(node);
-                }
+            Err(violation) => {
+                // A scenario continues, and the node will probably stop again.
+                self.state(node).down = 10 * SECOND;
+                self.violations.push(format!("node {node}: {violation}"));
             }
+            Ok(true) => self.mesh.power_off(node),
+            Ok(false) => {}
         }
     }
 
@@ -511,7 +513,7 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
         .map(|(path, id)| LogDir { path: path.to_owned(), id: *id })
         .collect();
     let sasl =
-        plan.security().map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
+        plan.security.map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
     let clients = if is_broker {
         [endpoint("PLAINTEXT", 9092)].into_iter().chain(sasl).collect()
     } else {

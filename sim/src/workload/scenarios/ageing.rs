@@ -84,7 +84,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 async fn check_limits(cluster: &Cluster, nodes: Nodes, age: i64) -> Outcome {
     let Nodes { kept, rolled, compacted, of_group, of_id } = nodes;
     let id_limit =
-        cluster.plan.transactions().map_or(7 * DAY, |knobs| knobs.id_expiration_ms.cast_signed());
+        cluster.plan.transactions.map_or(7 * DAY, |knobs| knobs.id_expiration_ms.cast_signed());
     let offset_limit = if cluster.plan.idles { MINUTE } else { 7 * DAY };
     let first = cluster
         .fetch(compacted, Script::fetch_request((COMPACTED, 0), Offset(0)))

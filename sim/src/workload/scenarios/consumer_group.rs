@@ -2,8 +2,10 @@
 //! keeps its partitions, and both timeouts.
 
 use super::Cluster;
+use crate::random::Random as _;
 use crate::workload::script::{ConsumerMember, Outcome, require, require_ok};
 use klamm_protocol::error::ErrorCode as E;
+use klamm_protocol::rng;
 use klamm_protocol::wire::api::consumer_group_describe::{
     ConsumerGroupDescribeRequest, DescribedGroup,
 };
@@ -26,8 +28,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let mut first = ConsumerMember::new(GROUP, "first", TOPIC, rebalance);
     first.request.subscribed_topic_names = Some(Vec::new());
     first.request.subscribed_topic_regex = Some("scenario-subs.*".to_owned());
-    first.request.server_assignor =
-        Some(if cluster.plan.seed.is_multiple_of(2) { "uniform" } else { "range" }.to_owned());
+    let is_uniform = rng::stream(cluster.plan.seed, "server assignor").random_bool(0.5);
+    first.request.server_assignor = Some(if is_uniform { "uniform" } else { "range" }.to_owned());
     await_partitions(cluster, node, &mut first, 2).await?;
 
     let topics =

@@ -23,12 +23,12 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let mut sequence = Sequence::new(plan.seed).for_simulation();
     // The specification does not cover the expiry of offsets and transactional ids.
     sequence.retain(&|_, area| area != "groups" || !plan.idles);
-    if plan.transactions().is_some_and(|knobs| knobs.id_expiration_ms < HOUR_MS) {
+    if plan.transactions.is_some_and(|knobs| knobs.id_expiration_ms < HOUR_MS) {
         sequence.retain(&|_, area| area != "transactions");
         sequence.omit(ApiKey::TxnOffsetCommit);
     }
     // Only these plans expect the share coordinator's topic.
-    sequence.retain(&|_, area| area != "share" || plan.has_share_group());
+    sequence.retain(&|_, area| area != "share" || plan.share_group.is_some());
     remove_quotas(cluster).await?;
     let rng = &mut rng::stream(plan.seed, "restarts between steps");
     let before_steps = (0..rng.random_range(0..3)).map(|_| rng.random_range(30..=120)).collect();

@@ -5,6 +5,7 @@
 //! [`AT_REST`].
 
 mod ageing;
+mod cancelled_move;
 mod classic_group;
 mod client_metrics;
 mod consumer_group;
@@ -82,8 +83,9 @@ pub(crate) const SHARE_GROUP: Scenario = scenario!(share_group);
 pub(crate) const SHARE_GROWTH: Scenario = scenario!(share_growth);
 /// Runs if the nodes' configuration omits the replication settings.
 pub(crate) const REPLICATION_DEFAULTS: Scenario = scenario!(replication_defaults);
-/// Runs alone, because it restarts a broker.
+/// Each runs alone, because it restarts a broker.
 pub(crate) const HANDOVER: Scenario = scenario!(handover);
+pub(crate) const CANCELLED_MOVE: Scenario = scenario!(cancelled_move);
 /// Runs if the plan has a streams group.
 pub(crate) const STREAMS_GROUP: Scenario = scenario!(streams_group);
 /// Runs if the plan has a bucket.

@@ -1,8 +1,9 @@
 //! The share group of the workload consumes what is left. It must then have processed every
-//! committed record, and seen no aborted one. With dead letters, it has accepted each record or
-//! written its dead letter.
+//! record since its start, and with `read_committed` seen no aborted one. With dead letters, it has
+//! accepted each record or written its dead letter.
 
 use super::Cluster;
+use crate::plan::ShareReset;
 use crate::workload::script::{Outcome, Script, require_ok};
 use crate::workload::share::{Consumer, GROUP, TOPICS, dead_letters};
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -14,10 +15,11 @@ use std::time::Duration;
 const STALL_MAX: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
+    let knobs = cluster.plan.share_group.ok_or("the plan has no share group")?;
     if cluster.plan.dead_letters().is_some() {
         cluster.eventually(async || dead_letters::repair(cluster, cluster.entry).await).await?;
         // Kafka's leaders and coordinators wait for a fetch.
-        if !cluster.plan.has_kafka_dialect() {
+        if cluster.plan.kafka.is_none() {
             wait_for_dead_letters(cluster).await?;
         }
     }
@@ -51,8 +53,15 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         let remaining = cluster.eventually(async || read_stable(cluster, topic).await).await?;
         let remaining: SortedSet<_> = remaining.iter().map(|(record, _)| record.offset).collect();
         let mut committed = Vec::new();
+        let first = match knobs.reset {
+            ShareReset::Earliest => 0,
+            ShareReset::Latest | ShareReset::ByDuration => {
+                cluster.shared().borrow().share.first_delivered(topic).unwrap_or(end)
+            }
+        };
         for (record, is_aborted) in records {
-            if is_aborted || remaining.contains(&record.offset) {
+            let is_aborted = is_aborted && knobs.reads_committed;
+            if is_aborted || (record.offset.0 >= first && remaining.contains(&record.offset)) {
                 cluster.shared().borrow().share.check(topic, record.offset.0, is_aborted)?;
                 committed.extend((!is_aborted).then_some(record));
             }

@@ -18,7 +18,7 @@ const METADATA: &str = "__cluster_metadata";
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     // A single node has no controller listener, and a secured one needs a node's login.
-    if cluster.plan.nodes == 1 || cluster.plan.security().is_some() {
+    if cluster.plan.nodes == 1 || cluster.plan.security.is_some() {
         return Ok(());
     }
     stale_broker(cluster).await?;

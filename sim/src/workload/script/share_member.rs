@@ -21,6 +21,7 @@ pub(crate) enum Ack {
     Accept = 1,
     Release = 2,
     Reject = 3,
+    Renew = 4,
 }
 
 /// An offset and its delivery count.
@@ -173,7 +174,7 @@ impl ShareMember {
             group_id: Some(self.group.to_owned()),
             member_id: Some(self.id.clone()),
             share_session_epoch: if closes { -1 } else { epoch },
-            is_renew_ack: false,
+            is_renew_ack: acks.iter().any(|(_, ack)| *ack == Ack::Renew),
             topics: vec![AcknowledgeTopic { topic_id: self.topic_id, partitions: vec![partition] }],
         };
         let response = self.script.call(node, request).await?;

@@ -306,12 +306,22 @@ impl Script {
         key: &str,
         value: String,
     ) -> Outcome {
-        self.configure(node, (2, topic), key, value).await
+        self.configure(node, (2, topic), key, Some(value)).await
     }
 
     /// Sets a default for all brokers.
     pub(crate) async fn configure_cluster(&self, node: u32, key: &str, value: String) -> Outcome {
-        self.configure(node, (4, ""), key, value).await
+        self.configure(node, (4, ""), key, Some(value)).await
+    }
+
+    /// Sets or deletes a config of one broker.
+    pub(crate) async fn configure_broker(
+        &self,
+        node: u32,
+        key: &str,
+        value: Option<&str>,
+    ) -> Outcome {
+        self.configure(node, (4, &node.to_string()), key, value.map(str::to_owned)).await
     }
 
     async fn configure(
@@ -319,10 +329,10 @@ impl Script {
         node: u32,
         (resource_type, name): (i8, &str),
         key: &str,
-        value: String,
+        value: Option<String>,
     ) -> Outcome {
-        let configs =
-            vec![AlterableConfig { name: key.to_owned(), config_operation: 0, value: Some(value) }];
+        let config_operation = value.is_none().into();
+        let configs = vec![AlterableConfig { name: key.to_owned(), config_operation, value }];
         let resources =
             vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
         let response = self

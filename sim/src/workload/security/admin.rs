@@ -40,6 +40,7 @@ const OPERATIONS: [Operation; 5] = [
 
 pub(super) struct Admin {
     knobs: SecurityKnobs,
+    shared_topic: &'static str,
     shared: SharedState,
     rng: Rng,
     next: Instant,
@@ -53,6 +54,7 @@ impl Admin {
     pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, shared: SharedState) -> Self {
         Self {
             knobs,
+            shared_topic: plan.topic_of_users(),
             shared,
             rng: rng::stream(plan.seed, "security admin"),
             next: Instant::default(),
@@ -65,7 +67,7 @@ impl Admin {
         let rng = &mut self.rng;
         let (pattern, name) = match rng.random_range(0..6) {
             0 if !self.knobs.allows_by_default => (PatternType::LITERAL, WILDCARD),
-            3 if !self.knobs.allows_by_default => (PatternType::LITERAL, self.knobs.shared_topic),
+            3 if !self.knobs.allows_by_default => (PatternType::LITERAL, self.shared_topic),
             1 | 2 => (PatternType::PREFIXED, pick(rng, &["secured-", "secured-a"])),
             _ => (PatternType::LITERAL, pick(rng, &TOPICS)),
         };
@@ -95,7 +97,7 @@ impl Admin {
         DeleteAclsFilter {
             resource_type_filter: ResourceType::TOPIC.0,
             resource_name_filter: Some(
-                pick(&mut self.rng, &[&TOPICS[..], &[self.knobs.shared_topic]].concat()).to_owned(),
+                pick(&mut self.rng, &[&TOPICS[..], &[self.shared_topic]].concat()).to_owned(),
             ),
             pattern_type_filter: pick(&mut self.rng, &[PatternType::LITERAL, PatternType::MATCH]).0,
             principal_filter: None,

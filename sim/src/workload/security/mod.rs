@@ -35,7 +35,7 @@ pub(crate) fn clients(
     at: &[Address],
     shared: &SharedState,
 ) -> Vec<(ClientId, Box<dyn Actor>)> {
-    let Some(knobs) = plan.security() else { return Vec::new() };
+    let Some(knobs) = plan.security else { return Vec::new() };
     let with_sasl: Vec<Address> =
         at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
     let controllers = plan
@@ -52,7 +52,7 @@ pub(crate) fn clients(
         Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, shared.clone()))),
     ));
     for (id, at) in users {
-        clients.push((ClientId(id), Box::new(User::new(id, at, plan.seed, knobs, shared.clone()))));
+        clients.push((ClientId(id), Box::new(User::new(id, at, plan, knobs, shared.clone()))));
     }
     clients
 }

@@ -4,6 +4,7 @@
 //! time is enforced, and that a forwarded request is authorized as the original user.
 
 use super::{pick, salted_password};
+use crate::plan::Plan;
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
 use crate::workload::SharedState;
@@ -72,17 +73,17 @@ impl User {
     pub(super) fn new(
         id: u32,
         at: Vec<Address>,
-        seed: u64,
+        plan: &Plan,
         knobs: SecurityKnobs,
         shared: SharedState,
     ) -> Self {
         let name = user_of(id).expect("it is one of the users");
-        let mut rng = rng::stream(seed, &format!("user {id}"));
+        let mut rng = rng::stream(plan.seed, &format!("user {id}"));
         let session = if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None };
         let zero = Instant::default();
         let partitions = TOPICS
             .into_iter()
-            .chain([knobs.shared_topic])
+            .chain([plan.topic_of_users()])
             .map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
         let fetches = sessions::Session::new(partitions.collect(), &mut rng);
         Self {

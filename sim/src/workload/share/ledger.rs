@@ -33,6 +33,7 @@ pub(super) struct Lock {
     pub(super) node: u32,
     pub(super) from: Instant,
     pub(super) until: Instant,
+    pub(super) is_renewed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -114,6 +115,12 @@ impl Ledger {
         for offset in offsets {
             self.records.entry((topic, *offset)).or_default().confirmed.get_or_insert(moment);
         }
+    }
+
+    /// The lowest offset that a member has received. The group started there or before.
+    pub(crate) fn first_delivered(&self, topic: &'static str) -> Option<i64> {
+        let mut own = self.records.range((topic, 0)..(topic, i64::MAX));
+        own.find(|(_, it)| it.deliveries > 0).map(|((_, offset), _)| *offset)
     }
 
     pub(crate) fn on_compacted(&mut self, topic: &'static str, removable: &[Offset]) {

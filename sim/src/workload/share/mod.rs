@@ -1,4 +1,4 @@
-//! A share group that reads the transactional topics during the faults, with `read_committed`.
+//! A share group that reads the transactional topics during the faults.
 
 pub(crate) mod dead_letters;
 mod ledger;
@@ -7,9 +7,9 @@ pub(crate) use ledger::Ledger;
 use ledger::Lock;
 
 use super::SharedState;
-use super::script::{Ack, Outcome, Script, ScriptActor, ShareMember, require_ok};
-use crate::plan::Plan;
+use super::script::{Ack, Outcome, Script, ScriptActor, ShareMember, require, require_ok};
 use crate::plan::transactions::{INPUT, KEYED};
+use crate::plan::{Plan, ShareKnobs, ShareReset};
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
 use klamm_protocol::id::LeaderEpoch;
@@ -22,17 +22,16 @@ pub(crate) const TOPICS: [&str; 2] = [INPUT, KEYED];
 const FIRST_CLIENT: u32 = 690;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const DELIVERIES_MAX: i16 = 10;
-const LOCK: Duration = Duration::from_secs(3);
-const CONFIGS: [(&str, &str); 5] = [
-    ("share.auto.offset.reset", "earliest"),
-    ("share.isolation.level", "read_committed"),
+/// How long a record is certainly locked. A node's clock may be fast.
+const LOCK_MIN: Duration = Duration::from_millis(2_700);
+const CONFIGS: [(&str, &str); 3] = [
     ("share.record.lock.duration.ms", "3000"),
     ("share.delivery.count.limit", "10"),
     ("share.partition.max.record.locks", "100"),
 ];
 
 pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
-    if !plan.has_share_group() {
+    if plan.share_group.is_none() {
         return Vec::new();
     }
     let client = |id: u32| -> (ClientId, BoxedActor) {
@@ -53,6 +52,21 @@ pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, Boxed
         all.push((ClientId(FIRST_CLIENT + 4), Box::new(operator)));
     }
     all
+}
+
+fn group_configs(plan: &Plan, knobs: ShareKnobs) -> Vec<(&'static str, &'static str)> {
+    let reset = match knobs.reset {
+        ShareReset::Earliest => "earliest",
+        ShareReset::Latest => "latest",
+        ShareReset::ByDuration => "by_duration:PT1S",
+    };
+    let isolation = if knobs.reads_committed { "read_committed" } else { "read_uncommitted" };
+    let mut configs =
+        vec![("share.auto.offset.reset", reset), ("share.isolation.level", isolation)];
+    configs.extend(CONFIGS);
+    configs.extend((!knobs.may_renew).then_some(("share.renew.acknowledge.enable", "false")));
+    configs.extend(dead_letters::group_configs(plan));
+    configs
 }
 
 async fn run(script: Script, plan: Plan, id: u32, topic: &'static str) {
@@ -90,6 +104,7 @@ pub(crate) struct Consumer {
     topic: &'static str,
     brokers: Vec<u32>,
     configs: Vec<(&'static str, &'static str)>,
+    knobs: ShareKnobs,
     rng: Rng,
     member: Option<ShareMember>,
     /// These are forgotten after an error.
@@ -103,12 +118,14 @@ impl Consumer {
     pub(crate) fn new(script: Script, plan: &Plan, id: u32, topic: &'static str) -> Self {
         let brokers = plan.brokers().collect();
         let rng = rng::stream(plan.seed, &format!("share consumer {id}"));
+        let knobs = plan.share_group.expect("the plan has a share group");
         Self {
             script,
             id,
             topic,
             brokers,
-            configs: [CONFIGS.to_vec(), dead_letters::group_configs(plan)].concat(),
+            configs: group_configs(plan, knobs),
+            knobs,
             rng,
             member: None,
             leader: None,
@@ -153,12 +170,12 @@ impl Consumer {
         for (offset, _) in fetched? {
             match choose_ack(rng, is_erratic) {
                 Some(ack) => acks.push((offset, ack)),
-                // A node's clock may be fast.
                 None => locks.push(Lock {
                     offset,
                     node,
                     from: received,
-                    until: sent.after(LOCK.mul_f64(0.9)),
+                    until: sent.after(LOCK_MIN),
+                    is_renewed: false,
                 }),
             }
         }
@@ -184,7 +201,7 @@ impl Consumer {
                 .iter()
                 .try_for_each(|lock| shared.borrow().share.check_lock(topic, lock, sent));
             report(shared, verdict);
-            if script.now() < sent.after(LOCK.mul_f64(0.9)) {
+            if script.now() < sent.after(LOCK_MIN) {
                 for (offset, _) in acks.iter().filter(|(_, ack)| *ack == Ack::Reject) {
                     shared.borrow_mut().share.on_rejected_in_time(topic, *offset);
                 }
@@ -194,7 +211,33 @@ impl Consumer {
         self.is_assigned &= !rng.random_ratio(1, 20);
         self.leader = (leader == node && self.is_assigned && member.has_session(node))
             .then_some((node, latest));
+        if self.knobs.renews && self.leader.is_some() {
+            self.renew(node).await.inspect_err(|_| self.leader = None)?;
+        }
         Ok(())
+    }
+
+    /// Renews a lock of which half is over, once.
+    async fn renew(&mut self, node: u32) -> Outcome {
+        let sent = self.script.now();
+        let is_due = |it: &&mut Lock| !it.is_renewed && it.until < sent.after(LOCK_MIN / 2);
+        let (Some(lock), Some(member)) = (self.locks.iter_mut().find(is_due), &mut self.member)
+        else {
+            return Ok(());
+        };
+        lock.is_renewed = true;
+        let code = member.acknowledge(&[(lock.offset, Ack::Renew)], false).await?;
+        if code.is_none() && !self.knobs.may_renew {
+            report(
+                self.script.shared(),
+                Err("a lock was renewed although that is disabled".into()),
+            );
+        }
+        // After the lock has expired, this may have renewed a later one.
+        if code.is_none() && self.script.now() < lock.until {
+            lock.until = sent.after(LOCK_MIN);
+        }
+        require("the session continues", member.has_session(node), true)
     }
 
     /// Returns a node that reports itself as the partition's leader and has the group's configs.

@@ -27,7 +27,7 @@ const THREADS: [Thread; 5] =
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
-    if !plan.has_streams_group() {
+    if plan.streams_group.is_none() {
         return Vec::new();
     }
     let client = |(id, thread): (u32, Thread)| -> (ClientId, BoxedActor) {

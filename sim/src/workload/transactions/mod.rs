@@ -52,7 +52,7 @@ struct Context {
 impl Context {
     fn of(plan: &Plan, shared: &SharedState, number: u32) -> Option<Self> {
         Some(Self {
-            knobs: plan.transactions()?,
+            knobs: plan.transactions?,
             shared: shared.clone(),
             seed: plan.seed,
             number,
@@ -117,7 +117,7 @@ pub(crate) fn clients(
     at: &[Address],
     shared: &SharedState,
 ) -> Vec<(ClientId, Box<dyn Actor>)> {
-    let count = plan.transactions().map_or(0, |knobs| if knobs.has_rivals { 4 } else { 2 });
+    let count = plan.transactions.map_or(0, |knobs| if knobs.has_rivals { 4 } else { 2 });
     let contexts = |count| (0..count).filter_map(|number| Context::of(plan, shared, number));
     let writers =
         contexts(count).map(|context| context.spawn("writer", plan.load, at, writers::write));

@@ -63,6 +63,17 @@ impl Producer {
         .await
     }
 
+    /// Sends a record without waiting for it. Its token must be unique.
+    pub(crate) fn start_sending(&self, record: NewRecord) {
+        self.handle.send_command(producer::Command::Send(record));
+    }
+
+    /// The outcomes of such records since the last call.
+    pub(crate) fn take_results(&self) -> SortedMap<Token, Result<Option<Offset>, Failure>> {
+        self.take_events();
+        self.results.take()
+    }
+
     fn take_events(&self) {
         let mut results = self.results.borrow_mut();
         while let Some(event) = self.handle.take_event() {

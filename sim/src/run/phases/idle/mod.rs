@@ -93,6 +93,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
+        if rng::stream(self.plan.seed, "cancelled move").random_ratio(1, 4) {
+            self.run_cancelled_move().await?;
+        }
 
         for (id, actor) in canary::clients(self.plan, self.workload, canary::AT_THE_END) {
             self.add_client(id, actor);
@@ -124,7 +127,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             ])
             .await?;
         }
-        if self.plan.has_share_group() {
+        if self.plan.share_group.is_some() {
             let removable = self.tier.oracle(|oracle| oracle.removable(KEYED));
             self.workload.borrow_mut().share.on_compacted(KEYED, &removable);
             self.run_scenarios(&[(25, scenarios::SHARE_BACKLOG), (26, scenarios::SHARE_GROUP)])
@@ -134,13 +137,13 @@ impl<T: Tier> IdlePhases<'_, T> {
         if self.plan.omits_replication_keys() {
             self.run_scenarios(&[(31, scenarios::REPLICATION_DEFAULTS)]).await?;
         }
-        if self.plan.has_streams_group() {
+        if self.plan.streams_group.is_some() {
             self.run_scenarios(&[(27, scenarios::STREAMS_GROUP)]).await?;
         }
         if self.plan.tiering.is_some() {
             self.run_scenarios(&[(28, scenarios::TIERED_GAP)]).await?;
         }
-        if self.plan.has_small_limits() {
+        if self.plan.has_small_limits {
             self.run_scenarios(&[(19, scenarios::LIMITS)]).await?;
         }
         Some(())

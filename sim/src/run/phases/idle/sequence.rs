@@ -34,6 +34,12 @@ impl<T: Tier> IdlePhases<'_, T> {
         self.run_with_restarts(|| (entry, Exit::Shutdown, SECOND / 5)).await
     }
 
+    pub(super) async fn run_cancelled_move(&mut self) -> Option<()> {
+        self.start((32, scenarios::CANCELLED_MOVE));
+        let entry = self.entry;
+        self.run_with_restarts(|| (entry, Exit::Shutdown, 2 * SECOND)).await
+    }
+
     /// Runs until the scenario has ended, and makes each restart that it asks for.
     async fn run_with_restarts(&mut self, mut choose: impl FnMut() -> Restart) -> Option<()> {
         let mut until = self.tier.now();

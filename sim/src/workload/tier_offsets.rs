@@ -1,0 +1,56 @@
+//! Asks for the offsets that only a tiered partition has. A leader must never report a record as
+//! tiered that the bucket lacks.
+
+use super::script::{Outcome, Script, require_ok};
+use crate::plan::Plan;
+use crate::random::Random as _;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
+use klamm_protocol::rng;
+use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use std::time::Duration;
+
+const TOPIC: &str = "t0";
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+/// The first that has all of them.
+const VERSION: i16 = 11;
+
+pub(super) async fn run(script: Script, plan: Plan) {
+    let mut rng = rng::stream(plan.seed, "tier offsets");
+    while !script.shared().borrow().draining {
+        script.sleep(Duration::from_millis(rng.random_range(100..1_000))).await;
+        let node = rng.random_range(plan.controllers + 1..=plan.nodes);
+        let time = [EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING_UPLOAD][rng.random_range(0..3)];
+        // Errors are expected during faults.
+        let Ok(offset) = look_up(&script, node, time).await else { continue };
+        let shared = &mut *script.shared().borrow_mut();
+        let uploaded = shared.uploaded.lock().get(&(TOPIC.to_owned(), PartitionIndex(0))).copied();
+        if time == LATEST_TIERED && offset >= uploaded.unwrap_or_default() {
+            shared.violations.push(format!(
+                "tiering: the latest tiered offset is not in the bucket [{offset} of {TOPIC}-0]"
+            ));
+        }
+    }
+}
+
+async fn look_up(script: &Script, node: u32, time: i64) -> Outcome<Offset> {
+    let (leader, _) = script.leader(node, (TOPIC, 0)).await?;
+    let partitions =
+        vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
+    let topics =
+        vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions, ..Default::default() }];
+    let request = ListOffsetsRequest {
+        replica_id: BrokerId(-1),
+        topics,
+        timeout_ms: 2_000,
+        ..Default::default()
+    };
+    let response = script.call_with_version(leader, VERSION, request).await?;
+    let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
+    let result = result.ok_or("the ListOffsets response is empty")?;
+    require_ok("ListOffsets", result.error_code).map(|()| result.offset)
+}
