@@ -4,12 +4,13 @@
 use super::consumers::consumer_events;
 use super::entry::{AnyGroup, GroupEntry};
 use super::group::{Group, State};
-use super::offsets::Offsets;
+use super::offsets::{Committed, Offsets};
 use super::records::{self, Event};
 use super::shard::Shard;
 use super::{Coordinator, share, streams};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{PartitionIndex, ProducerId, Uuid};
+use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::record::Payload;
 use std::fmt::Debug;
 
@@ -83,10 +84,16 @@ fn events(id: &str, entry: &GroupEntry) -> Vec<Event> {
             group: id.to_owned(),
             topic: topic.to_owned(),
             partition,
-            value: Some(value.clone()),
+            value: Some(storable(value)),
         }));
     }
     events
+}
+
+/// Kafka's record of an offset with its own expiry time has no topic id.
+fn storable(offset: &Committed) -> Committed {
+    let topic = if offset.expires == Timestamp::NONE { offset.topic } else { Uuid::ZERO };
+    Committed { topic, ..offset.clone() }
 }
 
 /// Describes the first part of the live state that the loaded one lacks.
