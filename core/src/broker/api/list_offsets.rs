@@ -317,11 +317,11 @@ fn list_for_client(
             .segments()
             .back()
             .map_or(NO_OFFSET, |last| Listed::Offset(last.last_epoch, last.end.plus(-1)))),
-        // A manifest that ends beyond the log belongs to another history.
-        EARLIEST_PENDING_UPLOAD if version >= 11 && is_tiered => match manifest?.end() {
-            uploaded if uploaded > log.end() => Err(not_yet),
-            uploaded => Ok(local_offset(leader, uploaded.max(log.start()))),
-        },
+        EARLIEST_PENDING_UPLOAD if version >= 11 && is_tiered => {
+            // A manifest that ends beyond the log belongs to another history.
+            let uploaded = Some(manifest?.end()).filter(|end| *end <= log.end());
+            Ok(local_offset(leader, uploaded.unwrap_or_default().max(log.start())))
+        }
         LATEST_TIERED if version >= 9 => Ok(NO_OFFSET),
         EARLIEST_PENDING_UPLOAD if version >= 11 => Ok(NO_OFFSET),
         MAX_TIMESTAMP if version >= 7 && start? < log.start() => {
