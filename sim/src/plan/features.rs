@@ -48,6 +48,9 @@ impl Plan {
             journal_bytes: *pick(&mut stream("journal"), &[0, 8 << 10, 64 << 10, 1 << 20]),
             recovery_bytes: *pick(&mut stream("recovery"), &[1_500, 6_000, 16 << 20]),
             disk_stall_ms: if seed.is_multiple_of(3) { 500 } else { 2_000 },
+            commands: self.operator.filter(|_| stream("commands").random_bool(0.5)),
+            has_lag_monitor: !self.groups.is_empty() && stream("lag monitor").random_ratio(1, 3),
+            aims_operators: stream("aimed operators").random_ratio(2, 3),
             ..self
         }
     }
@@ -62,6 +65,9 @@ impl Plan {
                 .map(|_| StreamsKnobs { standby_replicas: 1 + u32::from(seed % 2 == 1) }),
             has_small_groups: seed % 4 == 1,
             closes_idle_connections: seed.is_multiple_of(2),
+            commands: None,
+            has_lag_monitor: false,
+            aims_operators: false,
             ..plan
         }
     }

@@ -224,6 +224,15 @@ pub struct Plan {
     /// `log.dir.stall.timeout.ms`
     #[serde(default)]
     pub disk_stall_ms: u64,
+    /// The approximate interval between an operator's reassignment plans and offset resets, in ns.
+    #[serde(default)]
+    pub commands: Option<u64>,
+    /// Whether a lag monitor watches the groups.
+    #[serde(default)]
+    pub has_lag_monitor: bool,
+    /// Whether operators act early when they can meet a transient state.
+    #[serde(default)]
+    pub aims_operators: bool,
     /// The nodes' properties, in place of those that the other fields would give them.
     #[serde(skip)]
     pub properties: Option<Vec<(&'static str, String)>>,

@@ -106,6 +106,7 @@ pub(crate) fn initial(
     all.extend(transactions::clients(plan, &at, shared));
     all.extend(share::clients(plan, shared));
     all.extend(streams::clients(plan, shared));
+    all.extend(super::commands::clients(plan, shared));
     all.extend(security::clients(plan, &at, shared));
     let tiered =
         new_topics(plan).into_iter().filter(may_be_tiered).map(|topic| topic.name).collect();

@@ -3,6 +3,7 @@
 pub mod admin;
 pub(crate) mod canary;
 pub(crate) mod clients;
+mod commands;
 pub mod compacted;
 pub(crate) mod connection;
 pub mod deleted_records;
