@@ -810,6 +810,22 @@ mutants! {
     DeleteIgnoresFollowers = "delete-ignores-followers",
     /// The record of a streams member lacks the tasks that it has yet to revoke.
     StreamsRevocationUnwritten = "streams-revocation-unwritten",
+    /// A plan drops the replicas of a leaving broker instead of replacing them.
+    DrainLowersReplication = "drain-lowers-replication",
+    /// An offset reset commits a position outside the log.
+    ResetUnclamped = "reset-unclamped",
+    /// A missing bucket is reported as a missing object.
+    NoBucketAsNoObject = "no-bucket-as-no-object",
+    /// The lag monitor measures lag from the oldest commit of its window instead of the newest.
+    LagOfOldestCommit = "lag-of-oldest-commit",
+    /// After a repair, the node's next start counts as clean.
+    RepairKeepsEpoch = "repair-keeps-epoch",
+    /// A repair keeps the batches of a transaction whose marker it drops.
+    RepairKeepsInterrupted = "repair-keeps-interrupted",
+    /// A format writes `meta.properties` before the initial voters.
+    IdentityBeforeVoters = "identity-before-voters",
+    /// A takeover does not import the aborted transactions of Kafka's indexes.
+    TakeoverForgetsAborts = "takeover-forgets-aborts",
 }
 
 #[cfg(feature = "sim")]

@@ -15,6 +15,7 @@ pub mod observer;
 mod outcomes;
 pub mod peer;
 pub mod remote;
+pub mod repair;
 pub mod security;
 mod slow_lane;
 mod storage;

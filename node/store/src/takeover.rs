@@ -33,6 +33,7 @@ use klamm_log::log::aborted::{Aborted, index_path};
 use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE, START_OFFSETS_FILE};
 use klamm_log::log::producers::Producers;
 use klamm_protocol::id::{DirId, Offset};
+use klamm_protocol::mutant;
 use klamm_sys::fs::AnyFs;
 use std::collections::BTreeMap;
 use std::io;
@@ -208,6 +209,7 @@ async fn prepare_log(fs: &AnyFs, folder: &str, flushed: Offset, has_gaps: bool) 
 /// Kafka keeps aborted transactions only in index files, and klamm lists them in the producer
 /// snapshots.
 async fn add_to_snapshot(fs: &AnyFs, path: &str, aborted: Aborted) -> io::Result<()> {
+    mutant!(TakeoverForgetsAborts, return Ok(()));
     if aborted.is_empty() {
         return Ok(());
     }

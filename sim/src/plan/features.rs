@@ -49,6 +49,7 @@ impl Plan {
             recovery_bytes: *pick(&mut stream("recovery"), &[1_500, 6_000, 16 << 20]),
             disk_stall_ms: if seed.is_multiple_of(3) { 500 } else { 2_000 },
             commands: self.operator.filter(|_| stream("commands").random_bool(0.5)),
+            offline_commands: *pick(&mut stream("offline commands"), &[0, 30, 80]),
             has_lag_monitor: !self.groups.is_empty() && stream("lag monitor").random_ratio(1, 3),
             aims_operators: stream("aimed operators").random_ratio(2, 3),
             ..self
@@ -66,6 +67,7 @@ impl Plan {
             has_small_groups: seed % 4 == 1,
             closes_idle_connections: seed.is_multiple_of(2),
             commands: None,
+            offline_commands: 0,
             has_lag_monitor: false,
             aims_operators: false,
             ..plan

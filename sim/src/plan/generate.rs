@@ -120,6 +120,7 @@ impl Plan {
             recovery_bytes: 0,
             disk_stall_ms: 0,
             commands: None,
+            offline_commands: 0,
             has_lag_monitor: false,
             aims_operators: false,
             properties: None,

@@ -227,6 +227,9 @@ pub struct Plan {
     /// The approximate interval between an operator's reassignment plans and offset resets, in ns.
     #[serde(default)]
     pub commands: Option<u64>,
+    /// The percentage of starts before which an operator runs a command on the node's disks.
+    #[serde(default)]
+    pub offline_commands: u32,
     /// Whether a lag monitor watches the groups.
     #[serde(default)]
     pub has_lag_monitor: bool,

@@ -26,6 +26,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.trim = None,
     |plan| plan.operator = None,
     |plan| plan.commands = None,
+    |plan| plan.offline_commands = 0,
     |plan| plan.has_lag_monitor = false,
     |plan| plan.aims_operators = false,
     |plan| plan.security = None,

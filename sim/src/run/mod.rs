@@ -7,6 +7,7 @@ mod injection;
 #[cfg(madsim)]
 pub mod madsim;
 mod mesh;
+mod offline;
 mod phases;
 pub mod shrink;
 pub mod tape;

@@ -85,6 +85,11 @@ pub enum Subject {
         /// The node that restarted.
         node: u32,
     },
+    /// Which command an operator runs before a node starts, and when the power fails in it.
+    OfflineCommand {
+        /// The node's id.
+        node: u32,
+    },
     /// How the time of a crash is counted: 1 for disk operations, 0 for the broker's effects.
     CrashUnit {
         /// The node's id.
@@ -168,6 +173,7 @@ impl fmt::Display for Subject {
             Self::FinalDelivery { node } => write!(f, "last-words node-{node}"),
             Self::FollowUpCrash { node } => write!(f, "relay node-{node}"),
             Self::EarlyShutdown { node } => write!(f, "recall node-{node}"),
+            Self::OfflineCommand { node } => write!(f, "offline node-{node}"),
             Self::Swap { node } => write!(f, "swap node-{node}"),
             Self::CrashUnit { node } => write!(f, "moment node-{node}"),
             Self::Cleaning { node } => write!(f, "cleaning node-{node}"),
@@ -179,9 +185,9 @@ impl fmt::Display for Subject {
 
 /// The first words of the names above.
 #[rustfmt::skip]
-pub(crate) const KINDS: [&str; 16] = [
+pub(crate) const KINDS: [&str; 17] = [
     "delay", "slow", "pace", "loss", "torn", "victim", "strike", "door", "last-words", "relay", "recall", "swap", "moment", "cleaning", "reader",
-    "fail-over",
+    "fail-over", "offline",
 ];
 
 /// The first word of a subject's name.

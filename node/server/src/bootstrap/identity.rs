@@ -11,6 +11,7 @@ use klamm_net::config::absolute;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
+use klamm_protocol::mutant;
 use klamm_store::{self as store, Identity, MetaProperties, OpenError};
 use klamm_sys::fs::AnyFs;
 pub use klamm_sys::host::host_name;
@@ -193,13 +194,25 @@ pub struct Plan {
 /// # Errors
 /// One line: a directory is formatted already, is not empty, or cannot be written.
 pub async fn format(plan: &Plan, disks: &[NamedDisk]) -> Result<Vec<(PathBuf, Uuid)>> {
+    format_with_ids(plan, disks, |_| new_uuid()).await
+}
+
+/// As [`format`]. `new_id` gives the id for the directory at a position in `disks`.
+///
+/// # Errors
+/// As for [`format`].
+pub async fn format_with_ids(
+    plan: &Plan,
+    disks: &[NamedDisk],
+    new_id: impl Fn(usize) -> Uuid,
+) -> Result<Vec<(PathBuf, Uuid)>> {
     let mut todo = Vec::new();
     for (index, (path, fs)) in disks.iter().enumerate() {
         let is_metadata = index == usize::from(plan.metadata_dir.0);
         let (id, checkpoint) =
             if is_metadata { (plan.metadata_id, plan.checkpoint.clone()) } else { (None, None) };
         match meta(path, fs).await? {
-            None => todo.push((path, fs, id.unwrap_or_else(new_uuid), checkpoint)),
+            None => todo.push((path, fs, id.unwrap_or_else(|| new_id(index)), checkpoint)),
             Some(meta) => require_skippable(plan, path, &meta, id)?,
         }
     }
@@ -276,6 +289,7 @@ async fn write_files(
 ) -> std::io::Result<()> {
     fs.make_private(Vec::new()).await;
     store::undo_interrupted_format(fs).await?;
+    mutant!(IdentityBeforeVoters, store::format(fs, meta).await?);
     // Before the identity, so that a formatted directory always has its voters.
     if let Some(checkpoint) = checkpoint {
         store::put_checkpoint(fs, checkpoint).await?;

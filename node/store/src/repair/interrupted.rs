@@ -6,6 +6,7 @@
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::mutant;
 use klamm_protocol::wire::batch::BatchHeader;
 use std::ops::Range;
 
@@ -35,6 +36,7 @@ impl Interrupted {
 
     /// Offsets that may have held markers are lost before the next batch.
     pub(super) fn on_loss(&mut self) {
+        mutant!(RepairKeepsInterrupted, return);
         self.transactions.extend(std::mem::take(&mut self.open));
     }
 

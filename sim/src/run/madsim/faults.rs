@@ -473,14 +473,11 @@ impl Runner {
             workload.disks.insert(id, directories[0]);
             workload.replaced.insert(id);
         }
-        host.replace_disks(
-            self.formatted(
-                node,
-                host.latency(),
-                (0..).zip(directories).skip(usize::from(keeps_first)),
-            )
-            .await,
-        );
+        host.replace_disks(self.formatted(
+            node,
+            host.latency(),
+            (0..).zip(directories).skip(usize::from(keeps_first)),
+        ));
         self.state(node).ledger.on_disk_replaced(host.fault_counts());
         true
     }

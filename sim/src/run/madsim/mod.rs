@@ -39,9 +39,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Instant;
-use klamm_store::MetaProperties;
 use klamm_sys::clock::Clock;
-use klamm_sys::fs::AnyFs;
 use klamm_sys::net::conditions;
 use latency::Latency;
 use madsim::runtime::{Handle, Runtime};
@@ -269,9 +267,8 @@ impl Runner {
             self.log.clone(),
             sender.clone(),
         ));
-        let disks = self
-            .formatted(node, &latency, (0..).zip(nodes::directories(&self.plan, node, 0, 0)))
-            .await;
+        let disks =
+            self.formatted(node, &latency, (0..).zip(nodes::directories(&self.plan, node, 0, 0)));
         observe::oracle(|oracle| self.old_disks.on_formatted(&self.plan, node, &disks, oracle));
         self.workload.borrow_mut().disks.insert(nodes::owner(node).node, nodes::directory(node));
         let bucket = observe::oracle(|oracle| oracle.bucket().cloned())
@@ -292,9 +289,8 @@ impl Runner {
         }
     }
 
-    /// Formats new disks for a node, given their numbers and directory ids. Only the node's very
-    /// first disk lists voters.
-    async fn formatted(
+    /// Formats new disks for a node, given their numbers and directory ids.
+    fn formatted(
         &self,
         node: u32,
         latency: &Arc<Latency>,
@@ -303,19 +299,7 @@ impl Runner {
         let mut disks = Vec::new();
         for (number, directory) in directories {
             let disk = Disk::new(Decider::of_seed(self.plan.seed), node, number, latency.clone());
-            if let Some(bytes) = nodes::first_checkpoint(&self.plan, node)
-                .filter(|_| directory == nodes::directory(node))
-            {
-                klamm_store::put_checkpoint(&AnyFs::new(disk.clone()), bytes)
-                    .await
-                    .expect("an empty disk without faults");
-            }
-            klamm_store::format(
-                &AnyFs::new(disk.clone()),
-                &MetaProperties { directory, ..nodes::meta(node) },
-            )
-            .await
-            .expect("an empty disk without faults");
+            super::offline::format(&self.plan, node, std::slice::from_ref(&disk), &[directory]);
             disks.push(disk);
         }
         disks

@@ -57,7 +57,7 @@ impl Runner {
             self.log.clone(),
             sender.clone(),
         ));
-        let disks = self.formatted(NODE, &latency, [(0, nodes::directory(NODE))].into_iter()).await;
+        let disks = self.formatted(NODE, &latency, [(0, nodes::directory(NODE))].into_iter());
         let host = Arc::new(
             Host::new(&plan, NODE, disks, latency, sender).with_bucket(Some(bucket.clone())),
         );

@@ -9,6 +9,7 @@ use crate::random::Random as _;
 use crate::run::injection::{
     self, FollowUpCrash, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Rollback,
 };
+use crate::run::offline;
 use crate::world::actor::ClientId;
 use crate::world::decisions::Subject;
 use crate::world::disk::{FaultCounts, Stall};
@@ -422,9 +423,21 @@ impl Runner {
 
     /// Injects the faults that were waiting for a node to start.
     pub(super) fn inject_before_start(&mut self, node: u32) {
+        let disks = self.mesh.node(node).disks().to_vec();
+        if !self.healed
+            && let Some((name, verdict)) =
+                offline::before_start(&self.plan, &self.decider, (node, &disks), self.mesh.oracle())
+        {
+            self.state(node).ledger.count_planned(name);
+            if verdict == Ok(true) {
+                self.mesh.log_event(node, format!("applied fault {name}"));
+                self.state(node).ledger.count_effective(name);
+            }
+            self.violations
+                .extend(verdict.err().map(|what| format!("{name}: node {node}: {what}")));
+        }
         for fault in std::mem::take(&mut self.at_start) {
             if let Fault::Spoil { what, pick } = fault {
-                let disks = self.mesh.node(node).disks().to_vec();
                 if !injection::corrupt_files(
                     &disks,
                     (what, pick),

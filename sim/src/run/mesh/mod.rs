@@ -21,6 +21,7 @@ use crate::plan::{Fault, Plan};
 use crate::report::Recorder;
 use crate::report::outcome::{Outcome, RunEnd};
 use crate::run::injection::{self, Ledger, OldDisks};
+use crate::run::offline;
 use crate::workload::SharedState;
 use crate::workload::clients;
 use crate::world::actor::ClientId;
@@ -35,8 +36,6 @@ use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, Uuid};
 use klamm_protocol::rng;
-use klamm_store::MetaProperties;
-use klamm_sys::fs::AnyFs;
 use reboot::Reboot;
 use std::future::Future;
 use std::sync::Arc;
@@ -458,18 +457,7 @@ fn formatted(plan: &Plan, decider: &Decider, node: u32, formats: u32) -> Node {
         .map(|disk| Disk::new(decider.clone(), node, disk, Arc::new(latency.clone())))
         .collect();
     let directories = nodes::directories(plan, node, formats, 0);
-    // After a reformat it has to join the quorum like a new node, if it is made a voter.
-    let checkpoint = nodes::first_checkpoint(plan, node).filter(|_| formats == 0);
-    wait_for(&latency, async {
-        if let Some(bytes) = checkpoint {
-            klamm_store::put_checkpoint(&AnyFs::new(disks[0].clone()), bytes).await
-        } else {
-            Ok(())
-        }
-    });
-    for (disk, directory) in disks.iter().zip(&directories) {
-        format(node, *directory, disk, &latency);
-    }
+    offline::format(plan, node, &disks, &directories);
     Node::new(spec(plan, node, &directories), disks, latency)
 }
 
@@ -485,7 +473,7 @@ fn with_new_second_disk(
     let latency = node.latency().clone();
     let directories = nodes::directories(plan, number, formats, seconds);
     let second = Disk::new(decider.clone(), number, 1, Arc::new(latency.clone()));
-    format(number, directories[1], &second, &latency);
+    offline::format(plan, number, std::slice::from_ref(&second), &directories[1..]);
     Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], latency)
 }
 
@@ -536,12 +524,6 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
         options: nodes::store_options(plan),
         seed: nodes::seed_of(plan, node),
     }
-}
-
-/// Formats a disk before the run starts.
-fn format(node: u32, directory: Uuid, disk: &Disk, latency: &MeshLatency) {
-    let properties = MetaProperties { directory, ..nodes::meta(node) };
-    wait_for(latency, klamm_store::format(&AnyFs::new(disk.clone()), &properties));
 }
 
 /// Runs disk operations without advancing time.

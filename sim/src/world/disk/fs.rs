@@ -267,6 +267,18 @@ impl Disk {
         !self.corrupted_positions(path).is_empty()
     }
 
+    /// Whether it has changed any file.
+    pub(crate) fn has_corrupt_file(&self) -> bool {
+        let state = self.lock_state();
+        state.names.values().flatten().any(|ino| !state.inodes[*ino].corrupted_offline.is_empty())
+    }
+
+    /// Whether the disk is broken or full.
+    pub(crate) fn is_faulty(&self) -> bool {
+        let faults = &self.lock_state().faults;
+        faults.broken || faults.capacity.is_some() || faults.no_new_files
+    }
+
     /// The positions that `corrupt_bit` has changed.
     pub(crate) fn corrupted_positions(&self, path: &str) -> Vec<usize> {
         let state = self.lock_state();
