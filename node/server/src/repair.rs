@@ -197,7 +197,12 @@ impl Repair<'_> {
             );
             self.report(folder, &line);
         }
-        if damage.lost().is_empty() && damage.restored().is_empty() {
+        for offset in damage.wrong_epochs() {
+            let line =
+                format!("the leader epoch at offset {offset} is corrupt; a repair corrects it");
+            self.report(folder, &line);
+        }
+        if damage.lost().len() + damage.restored().len() + damage.wrong_epochs().len() == 0 {
             self.report(folder, "a checkpoint file is corrupt; a repair loses no records");
         }
     }

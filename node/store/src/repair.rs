@@ -2,6 +2,7 @@
 //! their offsets; corrupt segments are kept aside.
 
 mod copies;
+mod epochs;
 mod interrupted;
 mod lost_metadata;
 mod metadata;
@@ -22,7 +23,7 @@ use super::format::swap::{Compacted, read_compacted, save_compacted};
 use super::format::{state_file, version};
 use super::journal::{self, Leftovers, Overlay};
 use super::legacy;
-use super::recovery::salvage::{Salvaged, Skipped, salvage};
+use super::recovery::salvage::{Salvaged, Skipped, salvage_with_epochs};
 use super::tasks::lock;
 use bytes::Bytes;
 use interrupted::Interrupted;
@@ -66,6 +67,7 @@ pub struct Damage {
     /// What copies of the log have, and the ranges that are therefore not lost.
     found: copies::Found,
     restored: Vec<Range<Offset>>,
+    wrong_epochs: Vec<Offset>,
     interrupted: Interrupted,
     /// Segments to rewrite, with the arguments that select their intact batches.
     segments: Vec<(Range<Offset>, LeaderEpoch)>,
@@ -89,6 +91,12 @@ impl Damage {
     #[must_use]
     pub fn restored(&self) -> &[Range<Offset>] {
         &self.restored
+    }
+
+    /// The base offsets of the batches whose leader epoch is corrupt. A repair corrects it.
+    #[must_use]
+    pub fn wrong_epochs(&self) -> &[Offset] {
+        &self.wrong_epochs
     }
 
     /// The transactions that were open at a loss, which may include their markers. A repair drops
@@ -190,7 +198,8 @@ impl Directory {
             let offsets = *base..following.unwrap_or(bound.end);
             let mut segment = self.salvage(folder, offsets.clone(), epoch).await?;
             let restored = damage.found.fill(*base, &mut segment);
-            let Salvaged { batches, tail, .. } = segment;
+            let Salvaged { batches, tail, corrected, .. } = segment;
+            damage.wrong_epochs.extend(corrected.iter().map(|(_, header)| header.base_offset));
             let is_whole = tail == Skipped::Nothing
                 && batches.iter().all(|(skipped, _)| *skipped == Skipped::Nothing);
             let lost_before = damage.lost.len();
@@ -234,8 +243,9 @@ impl Directory {
         if folder == METADATA_FOLDER {
             self.check_metadata(&mut damage).await?;
         }
-        let lacks_batches = !damage.lost.is_empty() || !damage.restored.is_empty();
-        Ok((lacks_batches || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+        let has_bad_batches =
+            damage.lost.len() + damage.restored.len() + damage.wrong_epochs.len() > 0;
+        Ok((has_bad_batches || compacted.is_err() || damage.offsets.end < point).then_some(damage))
     }
 
     /// A log's offset in a checkpoint file; zero if it has none.
@@ -265,8 +275,7 @@ impl Directory {
         Ok(kept)
     }
 
-    /// Makes the next start rebuild the log's indexes and leader epochs, which have no checksums,
-    /// from its batches.
+    /// Makes the next start rebuild the log's indexes and leader epochs from its batches.
     ///
     /// # Errors
     /// As the disk reports.
@@ -279,6 +288,7 @@ impl Directory {
         self.bounds.update(folder, |bound| bound.needs_snapshot = false).await?;
         self.bounds.flush().await?;
         replace(fs, POINTS_FILE, checkpoint::encode(&points).into()).await?;
+        self.correct_epochs(folder).await?;
         remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await
     }
 
@@ -380,7 +390,8 @@ impl Directory {
             .await?
             .unwrap_or_default();
         let bytes = lock(&self.journal).apply(folder, base, stored);
-        salvage(&bytes, offsets, epoch, legacy::open_layout(fs, folder, base).await?).await
+        let layout = legacy::open_layout(fs, folder, base).await?;
+        salvage_with_epochs(&bytes, offsets, epoch, layout, self.true_epochs(folder).await?).await
     }
 
     /// Writes a durable temporary file and returns its path.
@@ -428,6 +439,7 @@ impl Damage {
             epochs_after: Vec::new(),
             found,
             restored: Vec::new(),
+            wrong_epochs: Vec::new(),
             interrupted: Interrupted::default(),
             segments: Vec::new(),
             offsets: start..start,

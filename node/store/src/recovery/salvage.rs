@@ -47,6 +47,8 @@ pub(crate) struct Salvaged {
     pub(crate) holes: Vec<Bytes>,
     /// Where the next segment begins, or the log should end.
     pub(crate) end: Offset,
+    /// The position and true header of each batch whose stored leader epoch is wrong.
+    pub(crate) corrected: Vec<(usize, BatchHeader)>,
 }
 
 /// Finds the batches of `bytes` with a valid checksum that fit `offsets` and `layout`, and follow
@@ -54,8 +56,19 @@ pub(crate) struct Salvaged {
 pub(crate) async fn salvage(
     bytes: &Bytes,
     offsets: Range<Offset>,
+    epoch: LeaderEpoch,
+    layout: Layout,
+) -> io::Result<Salvaged> {
+    salvage_with_epochs(bytes, offsets, epoch, layout, |header| header.leader_epoch).await
+}
+
+/// As [`salvage`], where `true_epoch` knows in which leader epoch a batch was written.
+pub(crate) async fn salvage_with_epochs(
+    bytes: &Bytes,
+    offsets: Range<Offset>,
     mut epoch: LeaderEpoch,
     mut layout: Layout,
+    true_epoch: impl Fn(&BatchHeader) -> LeaderEpoch,
 ) -> io::Result<Salvaged> {
     let mut found = Vec::new();
     for (place, batch) in with_valid_checksum(bytes) {
@@ -64,21 +77,26 @@ pub(crate) async fn salvage(
         if before.is_none_or(|gap| gap.offset == batch.header().base_offset)
             && after.is_none_or(|gap| gap.before == batch.header().next_offset())
         {
-            found.push((place, batch));
+            let stored = *batch.header();
+            found.push((place, batch.stamp(stored.base_offset, true_epoch(&stored)), stored));
         }
     }
     let (mut batches, mut holes, mut next, mut position) =
         (Vec::new(), Vec::new(), offsets.start, 0);
-    for (at, (place, batch)) in found.iter().enumerate() {
+    let mut corrected = Vec::new();
+    for (at, (place, batch, stored)) in found.iter().enumerate() {
         // No checksum covers the base offset and the leader epoch, so each batch is also judged by
         // its neighbours.
         let header = batch.header();
         let follows =
             |header: &BatchHeader| header.base_offset >= next && header.leader_epoch >= epoch;
         let later =
-            found.get(at + 1).map(|(_, later)| later.header()).filter(|later| follows(later));
+            found.get(at + 1).map(|(_, later, _)| later.header()).filter(|later| follows(later));
         let limit = later.map_or(offsets.end, |later| later.base_offset.min(offsets.end));
+        // The durable bound of the last segment may be older than its last batches.
+        let is_at_bound = header.base_offset == offsets.end && place.start > position;
         let is_in_place = header.base_offset == next
+            || is_at_bound
             || header.next_offset() <= limit
             || layout.at(place.start as u64).await?.is_some();
         if follows(header)
@@ -87,11 +105,13 @@ pub(crate) async fn salvage(
         {
             batches.push((Skipped::of(&bytes[position..place.start]), batch.clone()));
             holes.push(bytes.slice(position..place.start));
+            corrected.extend((header != stored).then_some((place.start, *header)));
             (next, epoch, position) = (header.next_offset(), header.leader_epoch, place.end);
         }
     }
     holes.push(bytes.slice(position..));
-    Ok(Salvaged { batches, tail: Skipped::of(&bytes[position..]), holes, end: offsets.end })
+    let tail = Skipped::of(&bytes[position..]);
+    Ok(Salvaged { batches, tail, holes, end: offsets.end, corrected })
 }
 
 fn with_valid_checksum(bytes: &Bytes) -> Vec<(Range<usize>, Batch)> {
@@ -139,6 +159,20 @@ mod tests {
                 .map(|(_, batch)| usize::try_from(batch.header().base_offset.0 / 10).unwrap())
                 .collect();
             assert_eq!(bases, (0..4).filter(|n| *n != at / size).collect::<Vec<_>>(), "byte {at}");
+        }
+    }
+
+    #[tokio::test]
+    async fn batches_beyond_the_bound_survive_a_corrupt_one_just_below_it() {
+        let batches: Vec<Batch> = (0..4).map(|n| batch(n, 3, 1, 1000, 5)).collect();
+        let whole: Vec<u8> = batches.iter().flat_map(Batch::pieces).flatten().copied().collect();
+        for (at, mask) in [(7, 3), (63, 1)] {
+            let mut bytes = whole.clone();
+            bytes[whole.len() / 4 + at] ^= mask;
+            let (bytes, layout) = (bytes.into(), Layout::new(Offset(0), None));
+            let kept = salvage(&bytes, Offset(0)..Offset(2), LeaderEpoch(0), layout).await.unwrap();
+            let kept: Vec<_> = kept.batches.into_iter().map(|(_, batch)| batch).collect();
+            assert_eq!(kept, [0, 2, 3].map(|n| batches[n].clone()), "byte {at}");
         }
     }
 }

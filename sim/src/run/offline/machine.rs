@@ -70,7 +70,8 @@ pub(super) struct Machine {
     pub(super) rng: Rng,
     options: Options,
     power: Arc<Power>,
-    is_reliable: bool,
+    /// The power never fails.
+    pub(super) is_reliable: bool,
 }
 
 impl Machine {

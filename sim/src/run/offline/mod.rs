@@ -7,6 +7,8 @@ mod format;
 mod machine;
 mod repair;
 mod takeover;
+#[cfg(test)]
+mod tests;
 
 pub(super) use format::format;
 

@@ -7,6 +7,7 @@ use crate::run::injection;
 use crate::world::disk::Disk;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::EPOCH_FILE;
+use klamm_log::log::epochs::Epochs;
 use klamm_log::log::repair::NO_EPOCH;
 use klamm_protocol::id::{BrokerId, DirId, Offset};
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
@@ -39,8 +40,14 @@ pub(super) fn repair(
     }
 
     let from = Vec::from_iter(has_copy.then(|| machine.copy_disk(&first)));
-    let is_log = |folder: &str| logs.contains_key(&(DirId(0), folder.to_owned()));
-    let below = |folder: &str| if is_log(folder) { below(folder) } else { Offset::ZERO };
+    // If the power loss has taken the leader epoch checkpoint, nothing shows a corrupt epoch.
+    let has_epochs = |folder: &str| {
+        let file = first.content(&format!("{folder}/leader-epoch-checkpoint")).unwrap_or_default();
+        let saved = Epochs::decode(&String::from_utf8_lossy(&file));
+        let log = logs.get(&(DirId(0), folder.to_owned()));
+        saved.zip(log).is_some_and(|(saved, log)| saved.latest() >= log.state.epochs.latest())
+    };
+    let below = |folder: &str| if has_epochs(folder) { below(folder) } else { Offset::ZERO };
     let corruptions = injection::rot(&first, machine.rng.random(), 0, below);
     let folders: BTreeSet<String> = corruptions.iter().map(|it| it.folder.clone()).collect();
     let apply = Vec::from_iter(folders);
@@ -60,7 +67,7 @@ pub(super) fn repair(
             let corrupt: Vec<_> = corruptions.iter().filter(|it| it.folder == *folder).collect();
             let has_lost =
                 after.and_then(|after| compare(folder, before, &after, &corrupt, has_copy));
-            if has_lost.map_err(|what| format!("{what} [{folder}]"))? {
+            if has_lost.map_err(|what| format!("{what} [{folder}, {corrupt:?}]"))? {
                 check_precautions(&machine.disks[0], folder)?;
                 lossy.insert(folder.clone());
             }
@@ -79,7 +86,7 @@ pub(super) fn repair(
     problems
         .retain(|it| has_copy || !it.contains(METADATA_FOLDER) || !has_lost_start(&corruptions));
     if !problems.is_empty() {
-        return Err(format!("a log is still unusable {problems:?}"));
+        return Err(format!("a log is still unusable {problems:?} [{corruptions:?}]"));
     }
     Ok(Some(lossy))
 }
@@ -120,7 +127,8 @@ fn compare(
     has_copy: bool,
 ) -> Result<bool, String> {
     if after.state.end < before.state.end {
-        return Err("the log is shorter, so its offsets will be used again".to_owned());
+        let ends = before.state.end..after.state.end;
+        return Err(format!("the log is shorter, so its offsets will be used again [{ends:?}]"));
     }
     let is_new = |batch: &&Batch| batch.header().records > 0 && !before.batches.contains(batch);
     if let Some(batch) = after.batches.iter().find(is_new) {

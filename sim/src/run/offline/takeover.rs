@@ -100,7 +100,7 @@ async fn write(fs: &AnyFs, path: &str, content: Bytes) -> io::Result<()> {
 }
 
 /// A start must find the same records and transactions as before.
-fn compare(machine: &mut Machine, before: &Intact) -> Result<(), String> {
+pub(super) fn compare(machine: &mut Machine, before: &Intact) -> Result<(), String> {
     let mut after = machine.logs()?;
     for (key @ (_, folder), before) in before {
         let after = after.remove(key).unwrap_or_else(|| Err("it is gone".to_owned()));

@@ -18,6 +18,7 @@ use klamm_sys::fs::AnyFs;
 use std::ops::Range;
 
 const SEGMENT: &str = "t-0/00000000000000000000.log";
+const EPOCH: Range<usize> = 12..16;
 /// The second segment begins within a transaction.
 const BATCHES_IN_SEGMENT: usize = 11;
 
@@ -65,6 +66,11 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
         .store;
     for op in [
         StoreOp::Create { log, dir, name: "t-0".to_owned(), topic: Uuid([2; 16]) },
+        StoreOp::Save {
+            dir,
+            name: "t-0/leader-epoch-checkpoint".to_owned(),
+            bytes: "0\n1\n5 0\n".into(),
+        },
         StoreOp::Append { log, at: Offset(0), batches: batches()[..BATCHES_IN_SEGMENT].to_vec() },
         StoreOp::Roll { log, at: Offset(105) },
         StoreOp::Append { log, at: Offset(105), batches: batches()[BATCHES_IN_SEGMENT..].to_vec() },
@@ -116,7 +122,7 @@ fn repairing_a_data_batch_drops_no_other() {
     for (batch, lost) in [(0, (0, 10)), (3, (21, 40)), (10, (91, 105))] {
         assert_eq!(repair(|bytes| bytes[bytes_of(batch).end - 5] ^= 1), (vec![lost], vec![batch]));
     }
-    for at in bytes_of(4).take(62) {
+    for at in bytes_of(4).take(62).filter(|at| !EPOCH.contains(&(at - bytes_of(4).start))) {
         assert_eq!(repair(|bytes| bytes[at] ^= 0x20), (vec![(31, 50)], vec![4]), "byte {at}");
     }
 }
@@ -153,5 +159,12 @@ fn a_batch_that_has_moved_within_a_gap_is_corrupt() {
             (vec![(31, 50)], vec![4]),
             "bit {bit}"
         );
+    }
+}
+
+#[test]
+fn a_corrupt_leader_epoch_is_corrected() {
+    for (batch, at, bit) in [(0, 15, 1), (4, 15, 2), (10, 15, 2), (10, 12, 64)] {
+        assert_eq!(repair(|bytes| bytes[bytes_of(batch).start + at] ^= bit), (vec![], vec![]));
     }
 }
