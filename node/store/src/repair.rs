@@ -289,7 +289,9 @@ impl Directory {
         self.bounds.flush().await?;
         replace(fs, POINTS_FILE, checkpoint::encode(&points).into()).await?;
         self.correct_epochs(folder).await?;
-        remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await
+        remove_if_there(fs, &format!("{folder}/{EPOCHS_FILE}")).await?;
+        // Also for the changes of an earlier repair that was killed.
+        if self.entries(folder).await?.is_empty() { Ok(()) } else { sync_dir(fs, folder).await }
     }
 
     /// Makes the node's next start count as unclean (KIP-966), so that a repaired replica is not

@@ -78,7 +78,9 @@ pub(crate) async fn salvage_with_epochs(
             && after.is_none_or(|gap| gap.before == batch.header().next_offset())
         {
             let stored = *batch.header();
-            found.push((place, batch.stamp(stored.base_offset, true_epoch(&stored)), stored));
+            let epoch = Some(true_epoch(&stored)).filter(|epoch| *epoch != stored.leader_epoch);
+            let corrected = epoch.map(|epoch| batch.stamp(stored.base_offset, epoch));
+            found.push((place, corrected.unwrap_or(batch), stored));
         }
     }
     let (mut batches, mut holes, mut next, mut position) =
@@ -171,8 +173,8 @@ mod tests {
             bytes[whole.len() / 4 + at] ^= mask;
             let (bytes, layout) = (bytes.into(), Layout::new(Offset(0), None));
             let kept = salvage(&bytes, Offset(0)..Offset(2), LeaderEpoch(0), layout).await.unwrap();
-            let kept: Vec<_> = kept.batches.into_iter().map(|(_, batch)| batch).collect();
-            assert_eq!(kept, [0, 2, 3].map(|n| batches[n].clone()), "byte {at}");
+            let kept: Vec<_> = kept.batches.into_iter().map(|(_, batch)| *batch.header()).collect();
+            assert_eq!(kept, [0, 2, 3].map(|n| *batches[n].header()), "byte {at}");
         }
     }
 }

@@ -85,7 +85,7 @@ impl Machine {
             power: Arc::new(Power(Mutex::new(Supply::Steady))),
             is_reliable: plan.offline_commands == 0,
         };
-        machine.disks = disks.iter().map(|disk| machine.copy_disk(disk)).collect();
+        machine.disks = disks.iter().map(|disk| machine.copy_disk(disk).crash(true)).collect();
         machine.disks.iter().for_each(|disk| _ = disk.restore(""));
         machine
     }
@@ -97,10 +97,10 @@ impl Machine {
     pub(super) fn copy_disk(&mut self, disk: &Disk) -> Disk {
         let copy = self.empty_disk();
         copy.restore_copy(disk.copy());
-        copy.crash(true)
+        copy
     }
 
-    pub(super) fn copy_disks(&mut self) -> Vec<Disk> {
+    fn copy_disks(&mut self) -> Vec<Disk> {
         self.disks.clone().iter().map(|disk| self.copy_disk(disk)).collect()
     }
 

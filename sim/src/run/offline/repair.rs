@@ -82,17 +82,16 @@ pub(super) fn repair(
     let mut problems = machine.run(attempt, |machine| inspect(machine).map(drop))??;
     let (left, lossy) = inspect(machine)?;
     problems.extend(left);
-    // Nothing is left to repair if the first batch is lost before there is a snapshot.
-    problems
-        .retain(|it| has_copy || !it.contains(METADATA_FOLDER) || !has_lost_start(&corruptions));
+    // Without a copy, the command rightly refuses a metadata log that another voter has, or of
+    // which nothing is left.
+    let is_refusal = |it: &String| it.contains("from another controller") || it.contains("backup");
+    if !has_copy && problems.iter().any(is_refusal) {
+        problems.retain(|it| !it.contains(METADATA_FOLDER));
+    }
     if !problems.is_empty() {
         return Err(format!("a log is still unusable {problems:?} [{corruptions:?}]"));
     }
     Ok(Some(lossy))
-}
-
-fn has_lost_start(corruptions: &[Corruption]) -> bool {
-    corruptions.iter().any(|it| it.folder == METADATA_FOLDER && it.offsets.start == Offset::ZERO)
 }
 
 async fn command(
