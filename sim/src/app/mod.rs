@@ -53,10 +53,9 @@ use crate::plan::LOAD;
 use crate::plan::Plan;
 use crate::plan::SECOND;
 use crate::run::{Apps, run_apps};
-use crate::workload::admin::{AdminActor, NewTopic};
+use crate::workload::admin::{self, NewTopic};
 use crate::workload::script::{Script, ScriptActor};
 use crate::workload::{SharedState, topics_created};
-use crate::world::actor::BoxedActor;
 use crate::world::actor::ClientId;
 use crate::world::process::{MainFn, Supervisor};
 use klamm_protocol::collections::SharedSort as _;
@@ -179,11 +178,7 @@ impl World {
             replication: plan.replication,
             configs: vec![("min.insync.replicas", plan.min_isr.to_string())],
         };
-        let admin: BoxedActor = Box::new(AdminActor::new(
-            addresses.clone(),
-            self.topics.iter().map(topic).collect(),
-            workload.clone(),
-        ));
+        let admin = admin::client(&addresses, self.topics.iter().map(topic).collect(), &workload);
         let mut clients = vec![(ClientId(FIRST_CLIENT_ID - 1), admin)];
         let is_configured = Rc::new(Cell::new(self.group_configs.is_empty()));
         if !is_configured.get() {

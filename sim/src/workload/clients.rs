@@ -5,31 +5,20 @@ use crate::plan::transactions::{INPUT, KEYED, OUTPUT};
 use crate::plan::{CompactionKnobs, DRIFT_MAX, GroupKnobs, ProducerKnobs, TopicKnobs};
 use crate::plan::{Fault, Plan};
 use crate::random::Random as _;
-use crate::workload::admin::{AdminActor, NewTopic};
-use crate::workload::compacted::{self, reader::Reader as KeyReader, writer::Writer as KeyWriter};
+use crate::workload::admin::{self, NewTopic};
+use crate::workload::compacted::{self, reader::Reader as KeyReader};
 use crate::workload::deleted_records::{DeletedRecords, Retention};
-use crate::workload::dir_moves::DirMoves;
-use crate::workload::end_offsets::EndOffsetChecker;
 use crate::workload::group::member::{MemberActor, Options as MemberOptions};
-use crate::workload::group::offset_monitor::OffsetMonitor;
+use crate::workload::group::offset_monitor;
 use crate::workload::group::ownership::Ownership;
-use crate::workload::min_isr::MinIsrOperator;
-use crate::workload::mixed_client::MixedClient;
-use crate::workload::operator::Operator;
 use crate::workload::producer::{Options as ProducerOptions, ProducerActor};
-use crate::workload::reader::{Options as ReaderOptions, ReaderActor};
-use crate::workload::reassignments::Reassigner;
+use crate::workload::reader::{self, Options as ReaderOptions};
 use crate::workload::replica_selection::Racks;
-use crate::workload::sequence::{self, Sequences};
-use crate::workload::sessions::SessionReader;
-use crate::workload::task::{Task, TaskClient};
-use crate::workload::throttle::Throttle;
-use crate::workload::time_lookups::TimeLookups;
-use crate::workload::topic_churn::TopicChurn;
-use crate::workload::trim::Trim;
-use crate::workload::voters::Voters;
+use crate::workload::script::Client;
 use crate::workload::{
-    PARTITIONS, SharedState, canary, security, share, streams, tiering, transactions,
+    PARTITIONS, SharedState, canary, dir_moves, end_offsets, min_isr, mixed_client, operator,
+    reassignments, security, sequence, sessions, share, streams, throttle, tiering, time_lookups,
+    topic_churn, transactions, trim, voters,
 };
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, node_address};
@@ -40,9 +29,10 @@ use klamm_client::io::Common;
 use klamm_client::producer::{Acks, Config as ProducerConfig};
 use klamm_protocol::address::Address;
 use klamm_protocol::id::BrokerId;
-use klamm_protocol::rng::Rng;
+use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Instant;
 use std::collections::BTreeSet;
+use std::slice;
 use std::time::Duration;
 
 /// The id of the client that creates the topics.
@@ -76,11 +66,7 @@ pub(crate) fn initial(
     }
     non_idempotent.borrow_mut().uploaded = shared.borrow().uploaded.clone();
     let at = at.to_vec();
-    let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
-    all.push((
-        ClientId(ADMIN),
-        Box::new(AdminActor::new(at.clone(), new_topics(plan), shared.clone())),
-    ));
+    let mut all = vec![(ClientId(ADMIN), admin::client(&at, new_topics(plan), shared))];
     for (number, knobs) in plan.producers.iter().enumerate() {
         let (keys, shared) = if knobs.idempotent {
             (keys(plan), shared)
@@ -92,16 +78,9 @@ pub(crate) fn initial(
         all.push((ClientId(FIRST_PRODUCER + number as u32), Box::new(actor)));
     }
     all.extend(readers(plan, &at, shared, non_idempotent, chance));
-    all.extend(rack_readers(
-        plan,
-        &at,
-        shared,
-        (Duration::from_millis(100), Duration::from_millis(700)),
-        false,
-        340,
-    ));
-    all.extend(task_clients(plan, &at, shared));
-    all.extend(dir_movers(plan, &at, shared));
+    all.extend(rack_readers(plan, &at, shared, &ReaderOptions::new(plan, 100, 700), 340));
+    all.extend(checkers(plan, &at, shared));
+    all.extend(operators(plan, &at, shared));
     all.extend(compacted_clients(plan, &at, shared));
     all.extend(transactions::clients(plan, &at, shared));
     all.extend(share::clients(plan, shared));
@@ -120,9 +99,6 @@ pub(crate) fn initial(
     if plan.has_canaries() {
         all.extend(canary::clients(plan, shared, canary::DURING_LOAD));
     }
-    if plan.nodes > 1 {
-        all.extend(end_offset_checkers(plan, &at, shared));
-    }
     all.extend(group_members(plan, &at, shared));
     all.retain(|(id, _)| !plan.absent.contains(&id.0));
     all
@@ -139,43 +115,17 @@ fn readers(
     let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
     for number in 0..plan.readers {
         let mut rng = chance.rng(Subject::Reader { number });
-        let max_wait = Duration::from_millis(rng.random_range(0..1_000));
-        let think = Duration::from_millis(rng.random_range(1..300));
-        for (part, keys) in keys_per_reader(plan, keys(plan)).into_iter().enumerate() {
-            let retention = plan.trim.is_some();
-            let from_followers = number % 2 == 1;
-            let options = ReaderOptions {
-                from: at.to_vec(),
-                keys,
-                think,
-                max_wait,
-                until_end: false,
-                retention,
-                from_followers,
-                racks: None,
-            };
-            all.push((
-                ClientId(300 + number + 10 * part as u32),
-                Box::new(ReaderActor::new(options, shared.clone())),
-            ));
+        let (max_wait, think) = (rng.random_range(0..1_000), rng.random_range(1..300));
+        let options = ReaderOptions::new(plan, think, max_wait);
+        for (part, keys) in (0..).zip(keys_per_reader(plan, keys(plan))) {
+            let options =
+                ReaderOptions { keys, from_followers: number % 2 == 1, ..options.clone() };
+            all.push((ClientId(300 + number + 10 * part), reader::client(at, shared, options)));
         }
     }
-    for (part, keys) in non_idempotent_reader_keys(plan).into_iter().enumerate() {
-        let (think, max_wait) = (Duration::from_millis(50), Duration::from_millis(300));
-        let options = ReaderOptions {
-            from: at.to_vec(),
-            keys,
-            think,
-            max_wait,
-            until_end: false,
-            retention: plan.trim.is_some(),
-            from_followers: false,
-            racks: None,
-        };
-        all.push((
-            ClientId(380 + part as u32),
-            Box::new(ReaderActor::new(options, non_idempotent.clone())),
-        ));
+    for (id, keys) in (380..).zip(non_idempotent_reader_keys(plan)) {
+        let options = ReaderOptions { keys, ..ReaderOptions::new(plan, 50, 300) };
+        all.push((ClientId(id), reader::client(at, non_idempotent, options)));
     }
     all
 }
@@ -224,8 +174,7 @@ pub(super) fn rack_readers(
     plan: &Plan,
     at: &[Address],
     shared: &SharedState,
-    (think, max_wait): (Duration, Duration),
-    until_end: bool,
+    options: &ReaderOptions,
     first: u32,
 ) -> Vec<(ClientId, BoxedActor)> {
     let brokers: Vec<(BrokerId, String)> = plan
@@ -234,20 +183,8 @@ pub(super) fn rack_readers(
         .collect();
     let reader = |key: Key| -> Option<(ClientId, BoxedActor)> {
         let racks = Some(Racks { own: plan.rack_of(key.0)?, brokers: brokers.clone() });
-        let from = at.to_vec();
-        let keys = vec![key];
-        let retention = plan.trim.is_some();
-        let options = ReaderOptions {
-            from,
-            keys,
-            think,
-            max_wait,
-            until_end,
-            retention,
-            from_followers: false,
-            racks,
-        };
-        Some((ClientId(first + key.0), Box::new(ReaderActor::new(options, shared.clone()))))
+        let options = ReaderOptions { keys: vec![key], racks, ..options.clone() };
+        Some((ClientId(first + key.0), reader::client(at, shared, options)))
     };
     keys(plan).into_iter().filter_map(reader).collect()
 }
@@ -436,137 +373,87 @@ fn compacted_clients(
     } else {
         (knobs, 1)
     };
-    let clients = |partition: u32| -> [(ClientId, BoxedActor); 2] {
-        let index = partition as i32;
+    let retention = guaranteed_retention(plan, &knobs);
+    let mut all = Vec::new();
+    for (number, partition) in (0..PARTITIONS).zip(0..) {
+        let writer = |it| compacted::writer::run(it, partition, knobs, plan.seed);
+        all.push((ClientId(610 + number), Client::actor(at, shared, writer)));
         let think = slower * Duration::from_millis(if partition == 0 { 10 } else { 50 });
-        let writer = KeyWriter::new(index, knobs, shared.clone(), plan.seed);
-        let reader =
-            KeyReader::new(index, think, guaranteed_retention(plan, &knobs), false, shared.clone());
-        [
-            (ClientId(610 + partition), Box::new(TaskClient::new(at.to_vec(), writer))),
-            (ClientId(620 + partition), Box::new(TaskClient::new(at.to_vec(), reader))),
-        ]
-    };
-    (0..PARTITIONS).flat_map(clients).collect()
-}
-
-/// One client per broker that checks its end offsets.
-fn end_offset_checkers(
-    plan: &Plan,
-    at: &[Address],
-    shared: &SharedState,
-) -> Vec<(ClientId, BoxedActor)> {
-    let mut all: Vec<(ClientId, BoxedActor)> = Vec::new();
-    for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
-        let think = Duration::from_millis(300);
-        let rng = klamm_protocol::rng::stream(plan.seed, &format!("ends of {node}"));
-        all.push((
-            ClientId(700 + node),
-            Box::new(TaskClient::new(
-                vec![at.clone()],
-                EndOffsetChecker::new(keys(plan), think, shared.clone(), rng),
-            )),
-        ));
+        let reader = KeyReader { partition, think, retention, until_end: false };
+        all.push((ClientId(620 + number), Client::actor(at, shared, |it| reader.run(it))));
     }
     all
 }
 
-/// Clients that move replicas between the disks of each broker.
-fn dir_movers(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
-    let Some(every) = plan.move_dirs.map(Duration::from_nanos) else { return Vec::new() };
-    let mover = |(node, at): (u32, &Address)| -> (ClientId, BoxedActor) {
-        (
-            ClientId(720 + node),
-            Box::new(TaskClient::new(
-                vec![at.clone()],
-                DirMoves::of_plan(plan, node, every, shared.clone()),
-            )),
-        )
-    };
-    (0..BROKERS_WITH_CLIENTS).zip(at).map(mover).collect()
-}
-
-fn client(at: &[Address], task: impl Task + 'static) -> BoxedActor {
-    Box::new(TaskClient::new(at.to_vec(), task))
-}
-
-/// The clients that send one request at a time.
-fn task_clients(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
-    let think = Duration::from_millis(400);
+/// The clients that send raw requests so that their responses are checked.
+fn checkers(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
+    let seed = plan.seed;
     let mut all = vec![
-        (ClientId(600), client(at, TimeLookups::new(keys(plan), think, shared.clone(), plan.seed))),
-        (ClientId(604), client(at, Sequences::new(think, shared.clone(), plan.seed))),
+        (ClientId(600), Client::actor(at, shared, |it| time_lookups::run(it, keys(plan), seed))),
+        (ClientId(604), Client::actor(at, shared, |it| sequence::run(it, seed))),
     ];
     let groups: Vec<_> = groups_with_members(plan).into_iter().map(group_name).collect();
     if !groups.is_empty() {
-        all.push((
-            ClientId(609),
-            client(at, OffsetMonitor::new(groups, keys(plan), think, shared.clone(), plan.seed)),
-        ));
+        let main = |it| offset_monitor::run(it, groups, keys(plan), seed);
+        all.push((ClientId(609), Client::actor(at, shared, main)));
     }
-    if let Some(every) = plan.trim.and_then(|trim| trim.every) {
-        let unclean =
-            if may_lose_non_idempotent(plan) { non_idempotent_keys(plan) } else { Vec::new() };
-        all.push((
-            ClientId(601),
-            client(
-                at,
-                Trim::new(
-                    keys(plan),
-                    unclean,
-                    Duration::from_nanos(every),
-                    shared.clone(),
-                    plan.seed,
-                ),
-            ),
-        ));
-    }
-    if let Some(every) = plan.reassign.map(Duration::from_nanos) {
-        all.push((ClientId(605), client(at, Reassigner::of_plan(plan, every, shared.clone()))));
-    }
-    if let Some(every) = plan.min_isr_change_interval.map(Duration::from_nanos) {
-        all.push((ClientId(608), client(at, MinIsrOperator::of_plan(plan, every, shared.clone()))));
-    }
-    all.extend(
-        plan.throttle
-            .map(|rate| (ClientId(740), client(at, Throttle::of_plan(plan, rate, shared.clone())))),
-    );
-    if let Some(knobs) = plan.quorum {
-        let operators = if knobs.rival { 2 } else { 1 };
-        all.extend((0..operators).map(|number| {
-            (
-                ClientId(606 + number),
-                client(at, Voters::of_plan(plan, knobs, number, shared.clone())),
-            )
-        }));
+    let mut rng = rng::stream(seed, "session reader");
+    if plan.operator.is_some() && rng.random_ratio(3, 4) {
+        all.push((ClientId(630), Client::actor(at, shared, |it| sessions::run(it, rng))));
     }
     if plan.shares_topics {
-        all.push((ClientId(631), client(at, MixedClient::new(plan, shared.clone()))));
+        let main = |it| mixed_client::run(it, plan.clone());
+        all.push((ClientId(631), Client::actor(at, shared, main)));
     }
-    all.extend(operator_clients(plan, at, shared));
+    if plan.nodes > 1 {
+        for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
+            let rng = rng::stream(seed, &format!("ends of {node}"));
+            let main = |it| end_offsets::run(it, keys(plan), rng);
+            all.push((ClientId(700 + node), Client::actor(slice::from_ref(at), shared, main)));
+        }
+    }
     all
 }
 
-/// The clients that only a plan with an operator has.
-fn operator_clients(
-    plan: &Plan,
-    at: &[Address],
-    shared: &SharedState,
-) -> Vec<(ClientId, BoxedActor)> {
-    let Some(every) = plan.operator.map(Duration::from_nanos) else { return Vec::new() };
+/// The clients that change topics, replicas, configs and voters.
+fn operators(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     let mut all = Vec::new();
-    let topics = (0..plan.keys.div_ceil(PARTITIONS))
-        .map(|topic| format!("t{topic}"))
-        .chain(plan.shared_topic().map(str::to_owned))
-        .collect();
-    all.extend(
-        SessionReader::of_seed(plan.seed, shared.clone())
-            .map(|reader| (ClientId(630), client(at, reader))),
-    );
-    all.push((ClientId(602), client(at, Operator::new(topics, every, shared.clone(), plan.seed))));
-    let least = if plan.loses_a_copy() { 2 } else { 1 };
-    let churn = TopicChurn::new(every, least..=plan.replication, shared.clone(), plan.seed);
-    all.push((ClientId(603), client(at, churn.with_configs(plan.tiering_configs()))));
+    if let Some(every) = plan.trim.and_then(|trim| trim.every).map(Duration::from_nanos) {
+        let unclean =
+            if may_lose_non_idempotent(plan) { non_idempotent_keys(plan) } else { Vec::new() };
+        let main = |it| trim::run(it, keys(plan), unclean, every, plan.seed);
+        all.push((ClientId(601), Client::actor(at, shared, main)));
+    }
+    if let Some(every) = plan.operator.map(Duration::from_nanos) {
+        let main = |it| operator::run(it, plan.clone(), every);
+        all.push((ClientId(602), Client::actor(at, shared, main)));
+        let main = |it| topic_churn::run(it, plan.clone(), every);
+        all.push((ClientId(603), Client::actor(at, shared, main)));
+    }
+    if let Some(every) = plan.reassign.map(Duration::from_nanos) {
+        let main = |it| reassignments::run(it, plan.clone(), every);
+        all.push((ClientId(605), Client::actor(at, shared, main)));
+    }
+    if let Some(knobs) = plan.quorum {
+        for number in 0..=u32::from(knobs.rival) {
+            let main = |it| voters::run(it, plan.clone(), knobs, number);
+            all.push((ClientId(606 + number), Client::actor(at, shared, main)));
+        }
+    }
+    if let Some(every) = plan.min_isr_change_interval.map(Duration::from_nanos) {
+        let main = |it| min_isr::run(it, plan.clone(), every);
+        all.push((ClientId(608), Client::actor(at, shared, main)));
+    }
+    if let Some(every) = plan.move_dirs.map(Duration::from_nanos) {
+        for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
+            let main = |it| dir_moves::run(it, plan.clone(), node, every);
+            all.push((ClientId(720 + node), Client::actor(slice::from_ref(at), shared, main)));
+        }
+    }
+    if let Some(rate) = plan.throttle {
+        let main = |it| throttle::run(it, plan.clone(), rate);
+        all.push((ClientId(740), Client::actor(at, shared, main)));
+    }
     all
 }
 

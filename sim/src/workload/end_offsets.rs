@@ -2,238 +2,122 @@
 //! against earlier responses. An end offset never decreases in a later epoch (KIP-207), and a node
 //! responds only in its own epoch.
 
-use super::partition_name;
-use super::{SharedState, key_of, topic_partition_of};
+use super::script::requests::{self, LATEST, NO_EPOCH};
+use super::script::{Client, Outcome, require_ok};
+use super::{key_of, partition_name, pick, topic_partition_of};
 use crate::random::Random as _;
-use crate::workload::connection::Connection;
-use crate::workload::task::Task;
 use klamm_checker::history::Key;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
 use klamm_protocol::rng::Rng;
-use klamm_protocol::time::{Instant, Now, Timestamp};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsTopic,
-};
-use klamm_protocol::wire::api::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse,
-};
 use klamm_protocol::wire::api::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use klamm_protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The ListOffsets timestamp for the end offset.
-const LATEST: i64 = -1;
+const THINK_MAX: Duration = Duration::from_millis(300);
 
-/// A request in flight, and what was known when it was sent.
-#[derive(Clone, Debug)]
-struct InFlight {
-    key: Key,
-    /// The current leader epoch in the request, or −1.
-    current_epoch: LeaderEpoch,
-    /// The older epoch whose end offset is requested, if any.
-    past: Option<LeaderEpoch>,
-    /// The end offsets reported so far, by leader epoch.
-    reported: BTreeMap<LeaderEpoch, i64>,
-}
+/// The end offsets that had been reported when a request was sent, by leader epoch.
+type Reported = BTreeMap<LeaderEpoch, i64>;
 
-/// Requests and checks end offsets.
-pub struct EndOffsetChecker {
-    keys: Vec<Key>,
-    think: Duration,
-    shared: SharedState,
-    rng: Rng,
-    next: Instant,
-    /// The leader epochs in this node's metadata.
-    epochs: SortedMap<Key, LeaderEpoch>,
-    in_flight: Option<InFlight>,
-}
-
-impl EndOffsetChecker {
-    /// Queries one node about `keys`, with pauses of up to `think`.
-    #[must_use]
-    pub fn new(keys: Vec<Key>, think: Duration, shared: SharedState, rng: Rng) -> Self {
-        Self {
-            keys,
-            think,
-            shared,
-            rng,
-            next: Instant::default(),
-            epochs: SortedMap::new(),
-            in_flight: None,
+/// Queries one node about `keys`.
+pub(super) async fn run(mut client: Client, keys: Vec<Key>, mut rng: Rng) {
+    let mut own_epochs = SortedMap::new();
+    loop {
+        client.turn(THINK_MAX.mul_f64(rng.random_range(0.1..1.0))).await;
+        let key = pick(&mut rng, &keys);
+        if rng.random_ratio(1, 4) {
+            drop(update_epochs(&mut client, key, &mut own_epochs).await);
+            continue;
         }
-    }
-
-    /// Picks no epoch, the newest one that any node has reported, or this node's.
-    fn choose_epoch(&mut self, key: Key) -> LeaderEpoch {
-        let newest = self
-            .shared
-            .borrow()
-            .ends
-            .get(&key)
-            .and_then(|reported| reported.keys().next_back().copied());
-        let own = self.epochs.get(&key).copied();
-        match self.rng.random_range(0..3) {
-            0 => newest.max(own),
-            1 => own,
-            _ => None,
-        }
-        .unwrap_or(LeaderEpoch(-1))
-    }
-
-    fn on_metadata(&mut self, response: &MetadataResponse) {
-        for topic in &response.topics {
-            let Some(name) = &topic.name else { continue };
-            for partition in
-                topic.partitions.iter().filter(|partition| partition.error_code == ErrorCode::NONE)
-            {
-                if let Some(key) =
-                    key_of(&TopicPartition::new(name.as_str(), partition.partition_index.0))
-                {
-                    self.epochs.insert(key, partition.leader_epoch);
-                }
-            }
-        }
-    }
-
-    fn check_end_offset(
-        &self,
-        in_flight: &InFlight,
-        response: &ListOffsetsPartitionResponse,
-    ) -> Result<(), String> {
-        if response.error_code != ErrorCode::NONE {
-            return Ok(());
-        }
-        let key = in_flight.key;
-        let epoch = response.leader_epoch;
-        let end = response.offset.0;
-        if in_flight.current_epoch.0 >= 0 && in_flight.current_epoch != epoch {
-            return Err(format!(
-                "{}: ListOffsets for leader epoch {} was answered in epoch {epoch}",
-                partition_name(key),
-                in_flight.current_epoch
-            ));
-        }
-        if let Some((before, earlier)) =
-            in_flight.reported.range(..=epoch).find(|(_, reported)| **reported > end)
-        {
-            return Err(format!(
-                "{}: the end offset went back to {end} in epoch {epoch} from {earlier} in epoch \
-                 {before}",
-                partition_name(key)
-            ));
-        }
-        let mut shared = self.shared.borrow_mut();
-        let reported = shared.ends.entry(key).or_default().entry(epoch).or_insert(end);
-        *reported = end.max(*reported);
-        Ok(())
-    }
-}
-
-impl Task for EndOffsetChecker {
-    fn next(&self) -> Option<Instant> {
-        Some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(self.think.mul_f64(self.rng.random_range(0.1..1.0)));
-        let key = self.keys[self.rng.random_range(0..self.keys.len())];
-        let (name, partition) = topic_partition_of(key);
-        if self.rng.random_ratio(1, 4) {
-            let topic = MetadataRequestTopic { name: Some(name), ..Default::default() };
-            let request = MetadataRequest {
-                topics: Some(vec![topic]),
-                allow_auto_topic_creation: false,
-                ..Default::default()
-            };
-            return connection.send_request(now, 9, Request::Metadata(request));
-        }
-        let current_epoch = self.choose_epoch(key);
-        let reported = self.shared.borrow().ends.get(&key).cloned().unwrap_or_default();
-        // The leader of the newest epoch looks up the end of an older one in its log.
-        let newest = reported.keys().next_back().copied();
-        let past =
-            newest.and_then(|newest| reported.range(..newest).next_back().map(|(epoch, _)| *epoch));
+        let reported = client.shared().borrow().ends.get(&key).cloned().unwrap_or_default();
+        let mut epochs = reported.keys().rev().copied();
+        let (newest, past) = (epochs.next(), epochs.next());
+        let own = own_epochs.get(&key).copied();
+        let current = pick(&mut rng, &[newest.max(own), own, None]).unwrap_or(NO_EPOCH);
         if let Some((newest, past)) = newest.zip(past)
-            && self.rng.random_ratio(1, 4)
+            && rng.random_ratio(1, 4)
         {
-            self.in_flight =
-                Some(InFlight { key, current_epoch: newest, past: Some(past), reported });
-            let partition = PartitionIndex(partition);
-            let wanted = OffsetForLeaderPartition {
-                partition,
-                current_leader_epoch: newest,
-                leader_epoch: past,
-                ..Default::default()
-            };
-            let topics = vec![OffsetForLeaderTopic {
-                topic: name,
-                partitions: vec![wanted],
-                ..Default::default()
-            }];
-            let request = OffsetForLeaderEpochRequest {
-                replica_id: BrokerId(-1),
-                topics,
-                ..Default::default()
-            };
-            return connection.send_request(now, 4, Request::OffsetForLeaderEpoch(request));
-        }
-        self.in_flight = Some(InFlight { key, current_epoch, past: None, reported });
-        let wanted = ListOffsetsPartition {
-            partition_index: PartitionIndex(partition),
-            current_leader_epoch: current_epoch,
-            timestamp: Timestamp(LATEST),
-            ..Default::default()
-        };
-        let topics =
-            vec![ListOffsetsTopic { name, partitions: vec![wanted], ..Default::default() }];
-        let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-        connection.send_request(now, 7, Request::ListOffsets(request));
-    }
-
-    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
-        let in_flight = self.in_flight.take();
-        match (response, in_flight) {
-            (Response::Metadata(response), None) => self.on_metadata(response),
-            (Response::ListOffsets(response), Some(in_flight)) => {
-                for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
-                    if let Err(what) = self.check_end_offset(&in_flight, result) {
-                        self.shared.borrow_mut().violations.push(what);
-                    }
-                }
-            }
-            (
-                Response::OffsetForLeaderEpoch(response),
-                Some(InFlight { key, past: Some(past), reported, .. }),
-            ) => {
-                let least = reported.range(..=past).map(|(_, end)| *end).max().unwrap_or(0);
-                for result in response
-                    .topics
-                    .iter()
-                    .flat_map(|topic| &topic.partitions)
-                    .filter(|result| result.error_code.is_none())
-                {
-                    if result.end_offset.0 < least {
-                        let end = result.end_offset;
-                        let what = format!(
-                            "{}: OffsetForLeaderEpoch returned end offset {end} for epoch {past}, \
-                             below the high watermark {least} of that epoch",
-                            partition_name(key)
-                        );
-                        self.shared.borrow_mut().violations.push(what);
-                    }
-                }
-            }
-            _ => {}
+            drop(check_past_end(&mut client, key, newest, past, &reported).await);
+        } else {
+            drop(check_end(&mut client, key, current, &reported).await);
         }
     }
+}
 
-    fn on_request_lost(&mut self) {
-        self.in_flight = None;
+/// Reads the leader epochs of a key's topic from the node's metadata.
+async fn update_epochs(
+    client: &mut Client,
+    key: Key,
+    epochs: &mut SortedMap<Key, LeaderEpoch>,
+) -> Outcome {
+    let (name, _) = topic_partition_of(key);
+    let response = client.call_with_version(9, requests::metadata(&name)).await?;
+    for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        let key = key_of(&TopicPartition::new(name.as_str(), partition.partition_index.0));
+        if let Some(key) = key.filter(|_| partition.error_code.is_none()) {
+            epochs.insert(key, partition.leader_epoch);
+        }
     }
+    Ok(())
+}
+
+async fn check_end(
+    client: &mut Client,
+    key: Key,
+    current: LeaderEpoch,
+    reported: &Reported,
+) -> Outcome {
+    let request = requests::list_offsets([topic_partition_of(key)], LATEST, current);
+    let result = requests::first_listed(client.call(request).await?)?;
+    require_ok("ListOffsets", result.error_code)?;
+    let (name, epoch, end) = (partition_name(key), result.leader_epoch, result.offset.0);
+    if current.0 >= 0 && current != epoch {
+        client.violation(format!(
+            "{name}: ListOffsets for leader epoch {current} was answered in epoch {epoch}"
+        ));
+    } else if let Some((before, earlier)) = reported.range(..=epoch).find(|(_, it)| **it > end) {
+        client.violation(format!(
+            "{name}: the end offset went back to {end} in epoch {epoch} from {earlier} in epoch \
+             {before}"
+        ));
+    } else {
+        let shared = &mut *client.shared().borrow_mut();
+        let known = shared.ends.entry(key).or_default().entry(epoch).or_insert(end);
+        *known = end.max(*known);
+    }
+    Ok(())
+}
+
+/// The leader of the `newest` epoch looks up the end of an older one in its log.
+async fn check_past_end(
+    client: &mut Client,
+    key: Key,
+    newest: LeaderEpoch,
+    past: LeaderEpoch,
+    reported: &Reported,
+) -> Outcome {
+    let (topic, index) = topic_partition_of(key);
+    let partitions = vec![OffsetForLeaderPartition {
+        partition: PartitionIndex(index),
+        current_leader_epoch: newest,
+        leader_epoch: past,
+    }];
+    let topics = vec![OffsetForLeaderTopic { topic, partitions }];
+    let response =
+        client.call(OffsetForLeaderEpochRequest { replica_id: BrokerId(-1), topics }).await?;
+    let least = reported.range(..=past).map(|(_, end)| *end).max().unwrap_or(0);
+    for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        if result.error_code.is_none() && result.end_offset.0 < least {
+            client.violation(format!(
+                "{}: OffsetForLeaderEpoch returned end offset {} for epoch {past}, below the high \
+                 watermark {least} of that epoch",
+                partition_name(key),
+                result.end_offset
+            ));
+        }
+    }
+    Ok(())
 }

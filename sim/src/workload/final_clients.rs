@@ -5,19 +5,16 @@ use super::clients::{
     non_idempotent_reader_keys, rack_readers,
 };
 use super::compacted::reader::Reader as KeyReader;
-use super::group::stability::StabilityMonitor;
-use super::reader::{Options as ReaderOptions, ReaderActor};
-use super::recovery::RecoveryMonitor;
-use super::task::TaskClient;
-use super::{PARTITIONS, SharedState, partition_name, topic_partition_of, transactions};
-use crate::plan::CompactionKnobs;
+use super::group::stability;
+use super::reader::{self, Options as ReaderOptions};
+use super::script::Client;
+use super::{PARTITIONS, SharedState, partition_name, recovery, topic_partition_of, transactions};
 use crate::plan::Plan;
 use crate::world::actor::{BoxedActor, ClientId};
 use klamm_checker::history::Key;
 use klamm_explore::show;
 use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
-use std::time::Duration;
 
 /// The client that waits for all groups to settle, if the plan has any.
 pub(crate) fn stability_monitor(
@@ -32,10 +29,7 @@ pub(crate) fn stability_monitor(
     }
     let keys = (0..plan.keys.next_multiple_of(PARTITIONS)).map(Key).collect();
     shared.borrow_mut().groups_settled = false;
-    Some((
-        ClientId(450 + round),
-        Box::new(StabilityMonitor::new(at.to_vec(), groups, keys, shared.clone())),
-    ))
+    Some((ClientId(450 + round), Client::actor(at, shared, |it| stability::run(it, groups, keys))))
 }
 
 /// The client that waits until all brokers and replicas are back. A single node has none.
@@ -48,8 +42,7 @@ pub(crate) fn recovery_monitor(
         return None;
     }
     shared.borrow_mut().missing = vec!["no node returns cluster metadata".to_owned()];
-    let task = RecoveryMonitor::new(plan.brokers().count(), shared.clone());
-    Some((ClientId(460), Box::new(TaskClient::new(at.to_vec(), task))))
+    Some((ClientId(460), Client::actor(at, shared, |it| recovery::run(it, plan.brokers().count()))))
 }
 
 /// The clients that read all records after the cluster is healed.
@@ -59,43 +52,22 @@ pub(crate) fn last_readers(
     shared: &SharedState,
     non_idempotent: &SharedState,
 ) -> Vec<(ClientId, BoxedActor)> {
-    let (think, max_wait) = (Duration::from_millis(1), Duration::from_millis(100));
-    let reader = |(part, (keys, shared)): (usize, (Vec<Key>, &SharedState))| {
-        let retention = plan.trim.is_some();
-        let from_followers = false;
-        let options = ReaderOptions {
-            from: at.to_vec(),
-            keys,
-            think,
-            max_wait,
-            until_end: true,
-            retention,
-            from_followers,
-            racks: None,
-        };
-        let actor: BoxedActor = Box::new(ReaderActor::new(options, shared.clone()));
-        (ClientId(400 + part as u32), actor)
-    };
+    let options = ReaderOptions { until_end: true, ..ReaderOptions::new(plan, 1, 100) };
     let main = keys_per_reader(plan, keys(plan)).into_iter().map(|keys| (keys, shared));
-    let mut last: Vec<(ClientId, BoxedActor)> = main
-        .chain(non_idempotent_reader_keys(plan).into_iter().map(|keys| (keys, non_idempotent)))
-        .enumerate()
-        .map(reader)
-        .collect();
-    last.extend(rack_readers(plan, at, shared, (think, max_wait), true, 420));
-    let reader = |(partition, knobs): (u32, CompactionKnobs)| -> (ClientId, BoxedActor) {
-        let reader = KeyReader::new(
-            partition as i32,
-            think,
-            guaranteed_retention(plan, &knobs),
-            true,
-            shared.clone(),
-        );
-        (ClientId(470 + partition), Box::new(TaskClient::new(at.to_vec(), reader)))
-    };
-    last.extend(
-        (0..PARTITIONS).filter_map(|partition| Some((partition, plan.compaction?))).map(reader),
-    );
+    let others = non_idempotent_reader_keys(plan).into_iter().map(|keys| (keys, non_idempotent));
+    let mut last = Vec::new();
+    for (id, (keys, shared)) in (400..).zip(main.chain(others)) {
+        let options = ReaderOptions { keys, ..options.clone() };
+        last.push((ClientId(id), reader::client(at, shared, options)));
+    }
+    last.extend(rack_readers(plan, at, shared, &options, 420));
+    if let Some(knobs) = plan.compaction {
+        let (think, retention) = (options.think, guaranteed_retention(plan, &knobs));
+        for (id, partition) in (470..).zip(0..PARTITIONS as i32) {
+            let reader = KeyReader { partition, think, retention, until_end: true };
+            last.push((ClientId(id), Client::actor(at, shared, |it| reader.run(it))));
+        }
+    }
     last.extend(transactions::last_reader(plan, at, shared));
     last
 }

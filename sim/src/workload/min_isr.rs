@@ -4,140 +4,70 @@
 //! All minimums are raised while a node has stale metadata. They are lowered when followers begin
 //! to lag, to leave room for that.
 
-use super::SharedState;
-use crate::plan::TopicKnobs;
-use crate::plan::{Fault, Plan};
+use super::script::Client;
+use super::script::requests::{self, TOPIC};
+use crate::plan::{Fault, Plan, TopicKnobs};
 use crate::random::Random as _;
-use crate::workload::connection::Connection;
-use crate::workload::task::Task;
 use klamm_config::Durability;
 use klamm_protocol::collections::SharedSort as _;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use klamm_protocol::{Request, Response};
-use std::ops::RangeInclusive;
+use klamm_protocol::time::Instant;
 use std::time::Duration;
 
-/// The resource type of a topic in config requests.
-const TOPIC: i8 = 2;
+const KEY: &str = "min.insync.replicas";
 
-/// Changes `min.insync.replicas`.
-pub struct MinIsrOperator {
-    /// The topics, each with its range of allowed values.
-    topics: Vec<(String, RangeInclusive<i16>)>,
-    every: Duration,
-    shared: SharedState,
-    rng: Rng,
-    next: Instant,
-    /// When to set all topics at once, and how far below the replication factor. The next change is
-    /// last.
-    scheduled_changes: Vec<(Instant, i16)>,
-}
+/// Changes one topic at intervals of about `every`.
+pub(super) async fn run(mut client: Client, plan: Plan, every: Duration) {
+    let mut rng = rng::stream(plan.seed, "minimum in sync");
+    let mut scheduled = scheduled_changes(&plan, &mut rng);
+    let bounds: Vec<_> = plan.topics.iter().map(|knobs| bounds(&plan, knobs)).collect();
+    let change = |at: usize, value: i16| {
+        requests::config_changes((TOPIC, &format!("t{at}")), &[(KEY, Some(&value.to_string()))])
+    };
 
-impl MinIsrOperator {
-    /// Changes one topic at intervals of about `every`.
-    #[must_use]
-    pub(crate) fn of_plan(plan: &Plan, every: Duration, shared: SharedState) -> Self {
-        // If a node may lose acknowledged records, they must also be on another one.
-        let least = |knobs: &TopicKnobs| {
-            if plan.loses_a_copy() && !(knobs.unclean && plan.durability == Durability::Fsync) {
-                2
-            } else {
-                1
-            }
+    client.delay_turn(every);
+    client.await_topics().await;
+    loop {
+        let next_turn = client.next_turn().max(client.now());
+        let changes = if let Some((at, less)) = scheduled.pop_if(|(at, _)| *at <= next_turn) {
+            client.wait_until(at).await;
+            let values = bounds.iter().map(|(least, most)| (most - less).max(*least));
+            values.enumerate().map(|(at, value)| change(at, value)).collect()
+        } else {
+            client.turn(every.mul_f64(rng.random_range(0.2..1.8))).await;
+            let at = rng.random_range(0..bounds.len());
+            vec![change(at, rng.random_range(bounds[at].0..=bounds[at].1))]
         };
-        let topics = plan.topics.iter().enumerate().map(|(at, knobs)| {
-            (format!("t{at}"), least(knobs)..=knobs.replication.max(least(knobs)))
-        });
-        let topics = topics.collect();
-        let next = Instant::default().after(every);
-        let mut rng = rng::stream(plan.seed, "minimum in sync");
-        let mut rise = |(at, fault): &(u64, Fault)| {
-            let late = fault.stale_metadata().filter(|late| !late.is_empty())?;
-            // Before the first lagging follower rejoins.
-            let after = if matches!(fault, Fault::Laggards { .. }) {
-                late.start
-            } else {
-                rng.random_range(late)
-            };
-            Some((Instant(at + after), 0))
-        };
-        let fall = |(at, fault): &(u64, Fault)| {
-            matches!(fault, Fault::Laggards { .. }).then_some((Instant(*at), 1))
-        };
-        let mut scheduled_changes: Vec<(Instant, i16)> = plan
-            .faults
-            .iter()
-            .filter_map(&mut rise)
-            .chain(plan.faults.iter().filter_map(fall))
-            .collect();
-        scheduled_changes.shared_sort_by(|one, other| other.cmp(one));
-        Self { topics, every, shared, rng, next, scheduled_changes }
-    }
-}
-
-impl Task for MinIsrOperator {
-    fn next(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(
-            self.scheduled_changes.last().map_or(self.next, |(at, _)| self.next.min(*at)),
-        )
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        let scheduled = self.scheduled_changes.pop_if(|(at, _)| *at <= now.at);
-        if scheduled.is_none() {
-            self.next = now.at.after(self.every.mul_f64(self.rng.random_range(0.2..1.8)));
-        }
-        if !self.shared.borrow().topics_created {
+        if client.is_draining() {
             return;
         }
-        let set = |topic: &String, value: i16| {
-            let configs = vec![AlterableConfig {
-                name: "min.insync.replicas".to_owned(),
-                config_operation: 0,
-                value: Some(value.to_string()),
-            }];
-            AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
-        };
-        let resources = if let Some((_, less)) = scheduled {
-            self.topics
-                .iter()
-                .map(|(topic, range)| set(topic, (range.end() - less).max(*range.start())))
-                .collect()
-        } else {
-            let (topic, range) = &self.topics[self.rng.random_range(0..self.topics.len())];
-            vec![set(topic, self.rng.random_range(range.clone()))]
-        };
-        connection.send_request(
-            now,
-            1,
-            Request::IncrementalAlterConfigs(IncrementalAlterConfigsRequest {
-                resources,
-                ..Default::default()
-            }),
-        );
+        client.set_configs(KEY, changes).await;
     }
+}
 
-    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
-        let Response::IncrementalAlterConfigs(response) = response else { return };
-        let refused = response.responses.iter().find(|result| {
-            matches!(
-                result.error_code,
-                ErrorCode::INVALID_CONFIG
-                    | ErrorCode::INVALID_REQUEST
-                    | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
-            )
-        });
-        if let Some(result) = refused {
-            self.shared.borrow_mut().violations.push(format!(
-                "setting min.insync.replicas failed with {} [{}]",
-                result.error_code,
-                result.error_message.as_deref().unwrap_or_default()
-            ));
+/// The lowest and the highest value for a topic.
+fn bounds(plan: &Plan, knobs: &TopicKnobs) -> (i16, i16) {
+    // If a node may lose acknowledged records, they must also be on another one.
+    let may_lose_records = knobs.unclean && plan.durability == Durability::Fsync;
+    let least = if plan.loses_a_copy() && !may_lose_records { 2 } else { 1 };
+    (least, knobs.replication.max(least))
+}
+
+/// When to set all topics at once, and how far below the replication factor. The first change is
+/// last.
+fn scheduled_changes(plan: &Plan, rng: &mut Rng) -> Vec<(Instant, i16)> {
+    let mut changes = Vec::new();
+    for (at, fault) in &plan.faults {
+        let has_laggards = matches!(fault, Fault::Laggards { .. });
+        if has_laggards {
+            changes.push((Instant(*at), 1));
+        }
+        if let Some(late) = fault.stale_metadata().filter(|late| !late.is_empty()) {
+            // Before the first lagging follower rejoins.
+            let after = if has_laggards { late.start } else { rng.random_range(late) };
+            changes.push((Instant(at + after), 0));
         }
     }
+    changes.shared_sort_by(|one, other| other.cmp(one));
+    changes
 }

@@ -1,28 +1,27 @@
 //! The simulated clients and the history that they record.
 
-pub mod admin;
+pub(crate) mod admin;
 pub(crate) mod canary;
 pub(crate) mod clients;
 mod commands;
 pub mod compacted;
-pub(crate) mod connection;
 pub mod deleted_records;
-pub mod dir_moves;
-pub mod elect;
-pub mod end_offsets;
+mod dir_moves;
+pub(crate) mod elect;
+mod end_offsets;
 pub(crate) mod final_clients;
 pub mod group;
 pub(crate) mod group_deletions;
 pub(crate) mod many_topics;
-pub mod min_isr;
+mod min_isr;
 pub(crate) mod mixed_client;
 mod one_sender;
 pub(crate) mod operation;
-pub mod operator;
+mod operator;
 pub mod producer;
-pub mod reader;
-pub mod reassignments;
-pub mod recovery;
+mod reader;
+mod reassignments;
+mod recovery;
 pub mod replica_selection;
 pub(crate) mod scenarios;
 pub(crate) mod script;
@@ -32,23 +31,24 @@ pub(crate) mod sessions;
 pub(crate) mod share;
 pub(crate) mod stream;
 pub(crate) mod streams;
-pub(crate) mod task;
-pub mod throttle;
+mod throttle;
 mod tier_offsets;
 pub(crate) mod tiering;
-pub mod time_lookups;
-pub mod topic_churn;
+mod time_lookups;
+mod topic_churn;
 pub(crate) mod traffic;
 pub(crate) mod transactions;
-pub mod trim;
-pub mod voters;
+mod trim;
+mod voters;
 
+use crate::random::Random as _;
 use deleted_records::DeletedRecords;
 use group::Ledger;
 use klamm_checker::history::{Key, Offset, Process, Recorder, Value};
 use klamm_metadata::quorum::Replica as Voter;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Uuid};
+use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Instant;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use std::cell::RefCell;
@@ -173,17 +173,6 @@ impl WorkloadState {
         self.healed_since.is_some_and(|from| at.0 >= from)
     }
 
-    /// Whether the node on this connection may be a deposed leader that does not know it yet. Such
-    /// a leader may wrongly reject a batch, but cannot acknowledge one.
-    #[must_use]
-    pub(crate) fn may_be_stale_leader(
-        &self,
-        connection: &connection::Connection,
-        now: Instant,
-    ) -> bool {
-        connection.nodes() > 1 && !self.is_healed(now)
-    }
-
     /// The keys for which values have been allocated.
     #[must_use]
     pub fn keys(&self) -> Vec<Key> {
@@ -195,6 +184,10 @@ impl WorkloadState {
 pub(crate) fn topics_created(shared: &SharedState) -> crate::world::process::Gate {
     let shared = shared.clone();
     Box::new(move || shared.borrow().topics_created)
+}
+
+fn pick<T: Clone>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.random_range(0..choices.len())].clone()
 }
 
 /// The topic and partition of a key.

@@ -1,56 +1,23 @@
 //! After the faults end, polls a node's metadata until the cluster has recovered: every broker is
 //! registered and unfenced, every partition has a leader, and all replicas are in sync.
 
-use super::SharedState;
-use crate::workload::connection::Connection;
-use crate::workload::task::Task;
+use super::script::{Client, requests};
 use klamm_explore::show;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataResponse};
-use klamm_protocol::{Request, Response};
+use klamm_protocol::wire::api::metadata::MetadataResponse;
 use std::time::Duration;
 
 /// The pause between requests.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// Waits for the cluster to recover.
-pub struct RecoveryMonitor {
-    brokers: usize,
-    shared: SharedState,
-    next: Option<Instant>,
-}
-
-impl RecoveryMonitor {
-    /// `brokers` is the expected number of brokers.
-    #[must_use]
-    pub fn new(brokers: usize, shared: SharedState) -> Self {
-        Self { brokers, shared, next: Some(Instant::default()) }
-    }
-}
-
-impl Task for RecoveryMonitor {
-    fn next(&self) -> Option<Instant> {
-        self.next
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = Some(now.at.after(PAUSE));
-        connection.send_request(
-            now,
-            9,
-            Request::Metadata(MetadataRequest { topics: None, ..Default::default() }),
-        );
-    }
-
-    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
-        let Response::Metadata(response) = response else { return };
-        let missing = missing(self.brokers, response);
-        if missing.is_empty() {
-            self.next = None;
+/// `brokers` is the expected number of brokers.
+pub(super) async fn run(mut client: Client, brokers: usize) {
+    while !client.shared().borrow().missing.is_empty() {
+        client.turn(PAUSE).await;
+        if let Ok(response) = client.call_with_version(9, requests::all_metadata()).await {
+            client.shared().borrow_mut().missing = missing(brokers, &response);
         }
-        self.shared.borrow_mut().missing = missing;
     }
 }
 

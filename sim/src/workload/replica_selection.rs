@@ -11,9 +11,7 @@ use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse,
-};
+use klamm_protocol::wire::api::metadata::MetadataResponse;
 use std::time::Duration;
 
 /// How long a preferred read replica is used: Kafka's `metadata.max.age.ms`, scaled to a short run.
@@ -127,17 +125,6 @@ impl ReplicaSelection {
 
     fn address_of(&self, broker: BrokerId) -> Option<usize> {
         self.racks.brokers.iter().position(|(id, _)| *id == broker)
-    }
-}
-
-/// A metadata request for the topic of `key`.
-pub(super) fn leader_request(key: Key) -> MetadataRequest {
-    let topic =
-        MetadataRequestTopic { name: Some(topic_partition_of(key).0), ..Default::default() };
-    MetadataRequest {
-        topics: Some(vec![topic]),
-        allow_auto_topic_creation: false,
-        ..Default::default()
     }
 }
 

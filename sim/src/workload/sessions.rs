@@ -1,20 +1,15 @@
 //! Fetch sessions over many partitions, with random versions, isolation levels, size limits and
 //! seeks. The reference model checks the responses.
 
-use super::SharedState;
-use super::connection::Connection;
-use super::task::Task;
+use super::script::{Client, requests};
 use crate::random::Random as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
-use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::rng::Rng;
 use klamm_protocol::wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic,
 };
-use klamm_protocol::wire::api::metadata::MetadataRequest;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 const LIMITS: [i32; 4] = [1, 300, 1_500, 8_000];
@@ -32,7 +27,6 @@ struct Position {
 }
 
 /// The client's side of one session.
-#[derive(Default)]
 pub(super) struct Session {
     version: i16,
     /// The next request, without its partitions.
@@ -62,7 +56,7 @@ impl Session {
         Self { version, next, positions: partitions.into_iter().map(position).collect() }
     }
 
-    pub(super) fn request(&mut self, rng: &mut Rng) -> (i16, Request) {
+    pub(super) fn request(&mut self, rng: &mut Rng) -> (i16, FetchRequest) {
         let mut request = self.next.clone();
         for it in &mut self.positions {
             let (topic, topic_id) = it.topic.clone();
@@ -94,7 +88,7 @@ impl Session {
                 request.topics.push(FetchTopic { topic, topic_id, partitions: vec![wanted] });
             }
         }
-        (self.version, request.into())
+        (self.version, request)
     }
 
     pub(super) fn on_response(&mut self, response: &FetchResponse) {
@@ -112,9 +106,7 @@ impl Session {
             };
             let Some(it) = self.positions.iter_mut().find(is_match) else { continue };
             if data.error_code.is_none() {
-                let (batches, _) = Batch::readable(
-                    &data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default(),
-                );
+                let (batches, _) = Batch::readable(&requests::fetched_bytes(data));
                 it.bounds = (data.log_start_offset, data.high_watermark);
                 it.offset = batches.last().map_or(it.offset, |batch| batch.header().next_offset());
             } else if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
@@ -126,65 +118,28 @@ impl Session {
 }
 
 /// Reads the topics of all other clients, from each broker in turn.
-pub(crate) struct SessionReader {
-    shared: SharedState,
-    rng: Rng,
-    next: Instant,
-    session: Session,
-    /// The fetches until it moves to the next broker.
-    remaining: u32,
-}
-
-impl SessionReader {
-    /// Three in four of the plans with an operator have one.
-    pub(crate) fn of_seed(seed: u64, shared: SharedState) -> Option<Self> {
-        let mut rng = rng::stream(seed, "session reader");
-        rng.random_ratio(3, 4).then(|| Self {
-            shared,
-            rng,
-            next: Instant::default(),
-            session: Session::default(),
-            remaining: 0,
-        })
-    }
-}
-
-impl Task for SessionReader {
-    fn next(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
-        if self.remaining == 0 {
-            return connection.send_request(
-                now,
-                12,
-                MetadataRequest { topics: None, ..Default::default() }.into(),
-            );
+pub(super) async fn run(mut client: Client, mut rng: Rng) {
+    while client.turn(THINK_MAX.mul_f64(rng.random())).await {
+        let Ok(metadata) = client.call(requests::all_metadata()).await else { continue };
+        let mut partitions = Vec::new();
+        for topic in metadata.topics.into_iter().filter(|topic| !topic.is_internal) {
+            let name = topic.name.unwrap_or_default();
+            let chosen = topic.partitions.iter().take(3).filter(|_| rng.random_ratio(2, 3));
+            partitions.extend(chosen.map(|it| (name.clone(), topic.topic_id, it.partition_index)));
         }
-        let (version, request) = self.session.request(&mut self.rng);
-        connection.send_request(now, version, request);
-    }
-
-    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        if let Response::Metadata(metadata) = response {
-            let mut partitions = Vec::new();
-            for topic in metadata.topics.iter().filter(|topic| !topic.is_internal) {
-                let chosen =
-                    topic.partitions.iter().take(3).filter(|_| self.rng.random_ratio(2, 3));
-                partitions.extend(chosen.map(|it| {
-                    (topic.name.clone().unwrap_or_default(), topic.topic_id, it.partition_index)
-                }));
+        if partitions.is_empty() {
+            continue;
+        }
+        let mut session = Session::new(partitions, &mut rng);
+        for _ in 0..rng.random_range(10..60) {
+            if !client.turn(THINK_MAX.mul_f64(rng.random())).await {
+                return;
             }
-            self.remaining = if partitions.is_empty() { 0 } else { self.rng.random_range(10..60) };
-            self.session = Session::new(partitions, &mut self.rng);
-        } else if let Response::Fetch(fetch) = response {
-            self.session.on_response(fetch);
-            self.remaining -= 1;
-            if self.remaining == 0 {
-                connection.try_next_node(now);
+            let (version, request) = session.request(&mut rng);
+            if let Ok(response) = client.call_with_version(version, request).await {
+                session.on_response(&response);
             }
         }
+        client.try_next_node();
     }
 }

@@ -1,15 +1,12 @@
 //! Asks for the offsets that only a tiered partition has. A leader must never report a record as
 //! tiered that the bucket lacks.
 
+use super::script::requests::{self, NO_EPOCH};
 use super::script::{Outcome, Script, require_ok};
 use crate::plan::Plan;
 use crate::random::Random as _;
-use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
+use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng;
-use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use std::time::Duration;
 
 const TOPIC: &str = "t0";
@@ -39,18 +36,8 @@ pub(super) async fn run(script: Script, plan: Plan) {
 
 async fn look_up(script: &Script, node: u32, time: i64) -> Outcome<Offset> {
     let (leader, _) = script.leader(node, (TOPIC, 0)).await?;
-    let partitions =
-        vec![ListOffsetsPartition { timestamp: Timestamp(time), ..Default::default() }];
-    let topics =
-        vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions, ..Default::default() }];
-    let request = ListOffsetsRequest {
-        replica_id: BrokerId(-1),
-        topics,
-        timeout_ms: 2_000,
-        ..Default::default()
-    };
-    let response = script.call_with_version(leader, VERSION, request).await?;
-    let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-    let result = result.ok_or("the ListOffsets response is empty")?;
+    let mut request = requests::list_offsets([(TOPIC.to_owned(), 0)], time, NO_EPOCH);
+    request.timeout_ms = 2_000;
+    let result = requests::first_listed(script.call_with_version(leader, VERSION, request).await?)?;
     require_ok("ListOffsets", result.error_code).map(|()| result.offset)
 }

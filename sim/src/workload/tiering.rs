@@ -1,31 +1,25 @@
 //! The clients of a run with tiered topics: an operator that enables tiering, and a reader of old
 //! records. The reference model checks the responses.
 
-use super::SharedState;
-use super::connection::Connection;
-use super::script::ScriptActor;
-use super::task::{Task, TaskClient};
-use super::tier_offsets;
+use super::script::requests::{self, TOPIC};
+use super::script::{Client, ScriptActor};
+use super::{SharedState, pick, tier_offsets};
 use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
-use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
-use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
+use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::rng;
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest};
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{Request, Response};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The resource type in requests about configs.
-const TOPIC: i8 = 2;
+const COPY_DISABLE: &str = "remote.log.copy.disable";
+const FETCH_LIMITS: [i32; 4] = [1, 700, 5_000, 50_000];
 
 type Ends = SortedMap<(String, PartitionIndex), Offset>;
 
@@ -72,174 +66,96 @@ pub(super) fn clients(
     expendable: Option<String>,
 ) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.tiering else { return Vec::new() };
-    let rng = |name| rng::stream(plan.seed, name);
-    let reader = OldRecords {
-        shared: shared.clone(),
-        rng: rng("old records"),
-        next: Instant::default(),
-        positions: SortedMap::new(),
-    };
-    let operator = knobs.enabled_at.map(|time| -> BoxedActor {
-        let configs = plan.tiering_configs();
-        let next = Instant(time);
-        Box::new(TaskClient::new(
-            at.to_vec(),
-            Enabler {
-                shared: shared.clone(),
-                rng: rng("tiering operator"),
-                next,
-                topics,
-                expendable,
-                configs,
-            },
-        ))
-    });
-    let plan = plan.clone();
-    let lookups =
-        ScriptActor::new(shared, Duration::from_secs(3), |script| tier_offsets::run(script, plan));
-    [
-        (ClientId(632), Box::new(TaskClient::new(at.to_vec(), reader)) as BoxedActor),
-        (ClientId(634), Box::new(lookups)),
-    ]
-    .into_iter()
-    .chain(operator.map(|it| (ClientId(633), it)))
-    .collect()
+    let lookups = |script| tier_offsets::run(script, plan.clone());
+    let mut all = vec![
+        (ClientId(632), Client::actor(at, shared, |it| read_old_records(it, plan.seed))),
+        (ClientId(634), Box::new(ScriptActor::new(shared, Duration::from_secs(3), lookups))),
+    ];
+    if let Some(start) = knobs.enabled_at.map(Instant) {
+        let main = |it| switch_tiering(it, plan.clone(), start, topics, expendable);
+        all.push((ClientId(633), Client::actor(at, shared, main)));
+    }
+    all
 }
 
-const COPY_DISABLE: &str = "remote.log.copy.disable";
-
-struct Enabler {
-    shared: SharedState,
-    rng: Rng,
-    next: Instant,
+async fn switch_tiering(
+    mut client: Client,
+    plan: Plan,
+    start: Instant,
     topics: Vec<String>,
     expendable: Option<String>,
-    configs: Vec<(&'static str, String)>,
-}
+) {
+    const DISABLED: &[(&str, Option<&str>)] =
+        &[("remote.storage.enable", Some("false")), ("remote.log.delete.on.disable", Some("true"))];
+    const PAUSED: &[(&str, Option<&str>)] = &[
+        (COPY_DISABLE, Some("true")),
+        ("local.retention.ms", Some("-2")),
+        ("local.retention.bytes", Some("-2")),
+    ];
+    let configs = plan.tiering_configs();
+    let mut enabled: Vec<_> = configs.iter().map(|(key, value)| (*key, Some(&**value))).collect();
+    enabled.push((COPY_DISABLE, Some("false")));
+    let mut rng = rng::stream(plan.seed, "tiering operator");
 
-impl Task for Enabler {
-    fn next(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(Duration::from_millis(self.rng.random_range(100..4_000)));
-        let set = |(name, value): (&str, &str)| AlterableConfig {
-            name: name.to_owned(),
-            config_operation: 0,
-            value: Some(value.to_owned()),
-        };
-        let disabled = self.expendable.as_ref().filter(|_| self.rng.random_ratio(1, 3));
-        let paused = self.topics.get(self.rng.random_range(0..2 * self.topics.len()));
-        let resource = |topic: &String| {
+    client.wait_until(start).await;
+    while client.turn(Duration::from_millis(rng.random_range(100..4_000))).await {
+        let disabled = expendable.as_ref().filter(|_| rng.random_ratio(1, 3));
+        let paused = topics.get(rng.random_range(0..2 * topics.len()));
+        let changes = |topic: &String| {
             let configs = if disabled == Some(topic) {
-                [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")]
-                    .map(set)
-                    .into()
+                DISABLED
             } else if paused == Some(topic) {
-                [
-                    (COPY_DISABLE, "true"),
-                    ("local.retention.ms", "-2"),
-                    ("local.retention.bytes", "-2"),
-                ]
-                .map(set)
-                .into()
+                PAUSED
             } else {
-                let configs = self.configs.iter().map(|(name, value)| (*name, &**value));
-                configs.chain([(COPY_DISABLE, "false")]).map(set).collect()
+                &enabled
             };
-            AlterConfigsResource { resource_type: TOPIC, resource_name: topic.clone(), configs }
+            requests::config_changes((TOPIC, topic), configs)
         };
-        connection.send_request(
-            now,
-            1,
-            IncrementalAlterConfigsRequest {
-                resources: self.topics.iter().map(resource).collect(),
-                ..Default::default()
-            }
-            .into(),
-        );
+        drop(client.call(requests::alter_configs(topics.iter().map(changes).collect())).await);
     }
-
-    fn on_response(&mut self, _: Now, _: &mut Connection, _: &Response) {}
 }
 
 /// Reads several partitions at once from random uploaded offsets, often with small limits.
-struct OldRecords {
-    shared: SharedState,
-    rng: Rng,
-    next: Instant,
-    positions: Ends,
-}
-
-impl Task for OldRecords {
-    fn next(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(Duration::from_millis(self.rng.random_range(10..400)));
-        let uploaded = self.shared.borrow().uploaded.lock().clone();
-        let rng = &mut self.rng;
-        let limit = |rng: &mut Rng| [1, 700, 5_000, 50_000][rng.random_range(0..4)];
-        let mut topics: Vec<FetchTopic> = Vec::new();
-        for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| *end > Offset::ZERO)
-        {
-            let position = self.positions.entry((topic.clone(), partition)).or_default();
+async fn read_old_records(mut client: Client, seed: u64) {
+    let mut rng = rng::stream(seed, "old records");
+    let mut positions = Ends::new();
+    while client.turn(Duration::from_millis(rng.random_range(10..400))).await {
+        let uploaded = client.shared().borrow().uploaded.lock().clone();
+        let mut partitions = Vec::new();
+        for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| end.0 > 0) {
+            let position = positions.entry((topic.clone(), partition)).or_default();
             if *position >= end || rng.random_ratio(1, 6) {
                 *position = Offset(rng.random_range(0..end.0));
             }
             let wanted = FetchPartition {
                 partition,
                 fetch_offset: *position,
-                partition_max_bytes: limit(rng),
+                partition_max_bytes: pick(&mut rng, &FETCH_LIMITS),
                 ..Default::default()
             };
-            match topics.last_mut().filter(|last| last.topic == topic) {
-                Some(last) => last.partitions.push(wanted),
-                None => topics.push(FetchTopic {
-                    topic,
-                    partitions: vec![wanted],
-                    ..Default::default()
-                }),
-            }
+            partitions.push((topic, wanted));
         }
-        let max_bytes = limit(rng);
-        let isolation_level = rng.random_ratio(2, 3).into();
         let request = FetchRequest {
-            replica_id: BrokerId(-1),
             max_wait_ms: 200,
             min_bytes: 1,
-            session_epoch: -1,
-            topics,
+            max_bytes: pick(&mut rng, &FETCH_LIMITS),
+            isolation_level: rng.random_ratio(2, 3).into(),
+            topics: requests::fetch_topics(partitions),
             ..Default::default()
         };
-        connection.send_request(
-            now,
-            11,
-            Request::Fetch(FetchRequest { max_bytes, isolation_level, ..request }),
-        );
-    }
-
-    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        let Response::Fetch(response) = response else { return };
+        let Ok(response) = client.call_with_version(11, request).await else { continue };
         let mut has_error = false;
-        for (topic, data) in response
-            .responses
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |it| (&topic.topic, it)))
-        {
-            let (batches, _) = Batch::readable(
-                &data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default(),
-            );
-            if let Some(last) = batches.last() {
-                self.positions
-                    .insert((topic.clone(), data.partition_index), last.header().next_offset());
+        for topic in response.responses {
+            for data in topic.partitions {
+                if let Some(last) = Batch::readable(&requests::fetched_bytes(&data)).0.last() {
+                    let partition = (topic.topic.clone(), data.partition_index);
+                    positions.insert(partition, last.header().next_offset());
+                }
+                has_error |= !data.error_code.is_none();
             }
-            has_error |= !data.error_code.is_none();
         }
-        if has_error && self.rng.random_ratio(1, 6) {
-            connection.try_next_node(now);
+        if has_error && rng.random_ratio(1, 6) {
+            client.try_next_node();
         }
     }
 }

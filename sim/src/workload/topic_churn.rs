@@ -1,361 +1,216 @@
 //! Repeatedly creates, fills, reads and deletes a topic with the same name. No record of one
 //! incarnation may appear in the next.
 
-use super::SharedState;
+use super::script::{Client, Script, produce_request, requests};
+use crate::plan::Plan;
 use crate::random::Random as _;
-use crate::workload::connection::{Connection, should_try_next_node};
-use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::create_topics::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::wire::api::fetch::{FetchRequest, FetchResponse};
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
-use klamm_protocol::{Request, Response};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 const NAME: &str = "fleeting";
 const PAUSE: Duration = Duration::from_millis(200);
+/// Produce and Fetch with topic ids, so that a node that has missed the deletion does not accept or
+/// return records of another incarnation.
+const VERSION: i16 = 13;
 
-/// The next step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Step {
-    Create,
-    /// Looks up the topic id.
-    Name,
-    Produce {
-        left: u32,
-    },
-    Read {
-        from: i64,
-    },
-    Delete,
+/// Record values by offset.
+type Values = SortedMap<i64, String>;
+
+/// One cycle takes about `every`.
+pub(super) async fn run(client: Client, plan: Plan, every: Duration) {
+    let rng = rng::stream(plan.seed, "fleeting actor");
+    let mut churn = TopicChurn { client, plan, rng, former: SortedSet::new(), values: 0 };
+    while churn.cycle(every).await.is_some() {}
 }
 
-/// Creates and deletes a topic.
-pub struct TopicChurn {
-    every: Duration,
-    /// The range of replication factors.
-    replicas: RangeInclusive<i16>,
-    shared: SharedState,
+/// Its steps return `None` once the run is draining.
+struct TopicChurn {
+    client: Client,
+    plan: Plan,
     rng: Rng,
-    next: Instant,
-    step: Step,
-    incarnation: u64,
-    id: Uuid,
     /// The ids of earlier incarnations, which a lagging node may still return.
     former: SortedSet<Uuid>,
     values: u64,
-    /// The values acknowledged in this incarnation, by offset.
-    acknowledged: SortedMap<i64, String>,
-    /// The values read in this incarnation, by offset.
-    seen: SortedMap<i64, String>,
-    /// The configs of the incarnations that are not compacted.
-    configs: Vec<CreatableTopicConfig>,
 }
 
 impl TopicChurn {
-    /// One cycle takes about `every`.
-    #[must_use]
-    pub fn new(
-        every: Duration,
-        replicas: RangeInclusive<i16>,
-        shared: SharedState,
-        seed: u64,
-    ) -> Self {
-        Self {
-            every,
-            replicas,
-            shared,
-            rng: rng::stream(seed, "fleeting actor"),
-            next: Instant::default(),
-            step: Step::Create,
-            incarnation: 0,
-            id: Uuid::ZERO,
-            former: SortedSet::new(),
-            values: 0,
-            acknowledged: SortedMap::new(),
-            seen: SortedMap::new(),
-            configs: Vec::new(),
-        }
+    async fn cycle(&mut self, every: Duration) -> Option<()> {
+        let id = self.create().await?;
+        let acknowledged = self.fill(id).await?;
+        self.read(id, &acknowledged).await?;
+        self.client.delay_turn(every);
+        self.delete(id).await?;
+        self.former.insert(id);
+        self.client.delay_turn(Duration::ZERO);
+        Some(())
     }
 
-    pub(crate) fn with_configs(self, configs: Vec<(&str, String)>) -> Self {
-        let configs = configs.into_iter().map(|(name, value)| CreatableTopicConfig {
-            name: name.to_owned(),
-            value: Some(value),
-        });
-        Self { configs: configs.collect(), ..self }
+    async fn turn(&mut self) -> Option<()> {
+        self.client.turn(PAUSE).await.then_some(())
     }
 
-    fn value(&self) -> String {
-        format!("{}:{}", self.incarnation, self.values)
+    /// A single node's errors count as responses.
+    fn is_redirected(&mut self, code: ErrorCode) -> bool {
+        self.client.has_several_nodes() && self.client.follow_redirect(code)
     }
 
-    fn batch(&mut self, now: Now) -> ProduceRequest {
-        self.values += 1;
-        let mut builder = BatchBuilder::new(Compression::None, None);
-        // Every value is its own key, so that compaction keeps them all.
-        let value = self.value();
-        builder.push(
-            now.wall,
-            &Payload {
-                key: Some(value.clone().into()),
-                value: Some(value.into()),
-                headers: Vec::new(),
-            },
-        );
-        let records = Some(builder.finish(Identity::NONE).pieces().cloned().collect());
-        let partition_data = vec![PartitionProduceData { index: PartitionIndex(0), records }];
-        let topic_data =
-            vec![TopicProduceData { topic_id: self.id, partition_data, ..Default::default() }];
-        ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 3_000, topic_data }
-    }
-
-    fn fetch(&mut self, from: i64) -> FetchRequest {
-        if self.rng.random_ratio(1, 8) {
-            // A fetch in a session that does not exist.
-            return FetchRequest {
-                replica_id: BrokerId(-1),
-                session_id: 77,
-                session_epoch: 5,
-                ..Default::default()
+    async fn create(&mut self) -> Option<Uuid> {
+        loop {
+            self.turn().await?;
+            let configs = if self.rng.random_ratio(1, 4) {
+                vec![("cleanup.policy", "compact".to_owned())]
+            } else {
+                self.plan.tiering_configs()
             };
+            let (least, most) =
+                (if self.plan.loses_a_copy() { 2 } else { 1 }, self.plan.replication);
+            let replicas = if most > 1 { self.rng.random_range(least..=most) } else { 1 };
+            let request =
+                requests::create_topics(vec![requests::new_topic(NAME, 1, replicas, &configs)]);
+            let Ok(response) = self.client.call(request).await else { continue };
+            let code = response.topics.first().map(|topic| topic.error_code);
+            if !matches!(code, Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS)) {
+                continue;
+            }
+            self.turn().await?;
+            let Ok(response) = self.client.call(requests::metadata(NAME)).await else { continue };
+            let id = response.topics.first().map_or(Uuid::ZERO, |topic| topic.topic_id);
+            if id != Uuid::ZERO && !self.former.contains(&id) {
+                return Some(id);
+            }
         }
-        let partition = FetchPartition {
-            partition: PartitionIndex(0),
-            fetch_offset: Offset(from),
-            partition_max_bytes: 1 << 20,
-            ..Default::default()
-        };
-        let topics = vec![FetchTopic {
-            topic_id: self.id,
-            partitions: vec![partition],
-            ..Default::default()
-        }];
-        FetchRequest {
-            replica_id: BrokerId(-1),
-            max_bytes: 1 << 20,
-            session_epoch: -1,
-            topics,
-            ..Default::default()
+    }
+
+    /// Returns the acknowledged values.
+    async fn fill(&mut self, id: Uuid) -> Option<Values> {
+        let mut acknowledged = Values::new();
+        let mut left = self.rng.random_range(1..6u32);
+        while left > 0 {
+            self.turn().await?;
+            self.values += 1;
+            let value = format!("{}:{}", self.former.len(), self.values);
+            // Every value is its own key, so that compaction keeps them all.
+            let key = Some(value.clone().into());
+            let mut batch = BatchBuilder::new(Compression::None, None);
+            batch.push(
+                self.client.wall(),
+                &Payload { key, value: Some(value.clone().into()), headers: Vec::new() },
+            );
+            let mut request = produce_request(("", 0), -1, &batch.finish(Identity::NONE));
+            request.topic_data[0].topic_id = id;
+            request.timeout_ms = 3_000;
+            let response = self.client.call_with_version(VERSION, request).await;
+            let Ok(result) = response.and_then(requests::first_produced) else { continue };
+            if result.error_code.is_none() {
+                acknowledged.insert(result.base_offset.0, value);
+            }
+            if !self.is_redirected(result.error_code) {
+                left -= 1;
+            }
+        }
+        Some(acknowledged)
+    }
+
+    /// Reads the topic to its end and checks it. It gives up after an error.
+    async fn read(&mut self, id: Uuid, acknowledged: &Values) -> Option<()> {
+        let (mut seen, mut from) = (Values::new(), 0);
+        loop {
+            let data = requests::first_fetched(self.fetch(id, from).await?);
+            let Some(data) = data
+                .ok()
+                .filter(|it| it.error_code.is_none() && it.high_watermark != Offset::UNKNOWN)
+            else {
+                return Some(());
+            };
+            let batches = match Batch::all(&requests::fetched_bytes(&data)) {
+                Ok(batches) => batches,
+                Err(bad) => {
+                    self.client.violation(format!("a consumer received a corrupt batch [{bad}]"));
+                    return Some(());
+                }
+            };
+            for record in batches.iter().flat_map(|it| Records::of(it, 1 << 20)).flatten().flatten()
+            {
+                let value = record.payload.value.unwrap_or_default();
+                seen.insert(record.offset.0, String::from_utf8_lossy(&value).into_owned());
+            }
+            // A deposed leader may report a stale high watermark.
+            let high = data.high_watermark.0;
+            let uploaded = self.client.shared().borrow().uploaded.end(NAME, PartitionIndex(0)).0;
+            match batches.last().map(|last| last.header().next_offset().0) {
+                Some(next) if next < high => from = next,
+                None if from < high.min(uploaded) => {}
+                Some(_) | None => {
+                    self.check(&seen, acknowledged, high);
+                    return Some(());
+                }
+            }
+            self.client.delay_turn(Duration::ZERO);
+        }
+    }
+
+    /// Retries until a node responds without a redirect.
+    async fn fetch(&mut self, id: Uuid, from: i64) -> Option<FetchResponse> {
+        loop {
+            self.turn().await?;
+            let mut request =
+                FetchRequest { min_bytes: 0, ..Script::fetch_request(("", 0), Offset(from)) };
+            request.topics[0].topic_id = id;
+            if self.rng.random_ratio(1, 8) {
+                // A fetch in a session that does not exist.
+                request = FetchRequest { session_id: 77, session_epoch: 5, ..Default::default() };
+            }
+            let Ok(response) = self.client.call_with_version(VERSION, request).await else {
+                continue;
+            };
+            let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+            let mut codes = partitions.map(|it| it.error_code).chain([response.error_code]);
+            if !codes.any(|code| self.is_redirected(code)) {
+                return Some(response);
+            }
         }
     }
 
     /// Checks that all acknowledged records are present, and none from an earlier incarnation.
-    /// Returns the next offset to fetch, if there is more.
-    fn read(&mut self, from: i64, response: &FetchResponse) -> Option<i64> {
-        let result = response.responses.first().and_then(|topic| topic.partitions.first())?;
-        if result.error_code != ErrorCode::NONE || result.high_watermark == Offset::UNKNOWN {
-            return None;
-        }
-        if from == 0 {
-            self.seen.clear();
-        }
-        let bytes = result.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        let batches = match Batch::all(&bytes) {
-            Ok(batches) => batches,
-            Err(bad) => {
-                self.violation(format!("a consumer received a corrupt batch [{bad}]"));
-                return None;
-            }
-        };
-        let records = batches
-            .iter()
-            .flat_map(|batch| Records::of(batch, 1 << 20).into_iter().flatten().flatten());
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        self.seen.extend(records.map(|record| {
-            (record.offset.0, text(record.payload.value.as_deref().unwrap_or_default()))
-        }));
-        // A deposed leader may report a stale high watermark.
-        let high = result.high_watermark.0;
-        if let Some(next) =
-            batches.last().map(|last| last.header().next_offset().0).filter(|next| *next < high)
-        {
-            return Some(next);
-        }
-        if batches.is_empty()
-            && from < high.min(self.shared.borrow().uploaded.end(NAME, PartitionIndex(0)).0)
-        {
-            return Some(from);
-        }
-        let seen = &self.seen;
-        let own = format!("{}:", self.incarnation);
+    fn check(&self, seen: &Values, acknowledged: &Values, high: i64) {
+        let incarnation = self.former.len();
+        let own = format!("{incarnation}:");
         if let Some((offset, value)) = seen.iter().find(|(_, value)| !value.starts_with(&own)) {
-            self.violation(format!(
-                "incarnation {} of a topic has the value {value} of another incarnation at offset \
-                 {offset}",
-                self.incarnation
+            self.client.violation(format!(
+                "incarnation {incarnation} of a topic has the value {value} of another incarnation \
+                 at offset {offset}"
             ));
         }
-        let mut missing =
-            self.acknowledged.iter().filter(|(offset, value)| seen.get(*offset) != Some(*value));
-        if let Some((offset, value)) =
-            missing.find(|(offset, _)| *self.replicas.end() == 1 || **offset < high)
-        {
-            self.violation(format!(
-                "{value} was acknowledged at offset {offset}, but the topic holds [{}] there",
-                show::or_none(seen.get(offset))
-            ));
+        for (offset, value) in acknowledged {
+            if seen.get(offset) != Some(value) && (self.plan.replication == 1 || *offset < high) {
+                return self.client.violation(format!(
+                    "{value} was acknowledged at offset {offset}, but the topic holds [{}] there",
+                    show::or_none(seen.get(offset))
+                ));
+            }
         }
-        None
     }
 
-    fn violation(&self, what: String) {
-        self.shared.borrow_mut().violations.push(what);
-    }
-}
-
-/// Whether a response says that another node is the leader, or that this one does not know the
-/// topic yet.
-fn is_redirected(response: &Response) -> bool {
-    if let Response::Produce(response) = response {
-        return response
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partition_responses)
-            .any(|result| should_try_next_node(result.error_code));
-    }
-    let Response::Fetch(response) = response else { return false };
-    should_try_next_node(response.error_code)
-        || response
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .any(|result| should_try_next_node(result.error_code))
-}
-
-fn compacted() -> CreatableTopicConfig {
-    CreatableTopicConfig { name: "cleanup.policy".to_owned(), value: Some("compact".to_owned()) }
-}
-
-impl Task for TopicChurn {
-    fn next(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(PAUSE);
-        let (version, request) = match self.step {
-            Step::Create => {
-                let configs = if self.rng.random_ratio(1, 4) {
-                    vec![compacted()]
-                } else {
-                    self.configs.clone()
-                };
-                let replication_factor = if *self.replicas.end() > 1 {
-                    self.rng.random_range(self.replicas.clone())
-                } else {
-                    1
-                };
-                let topic = CreatableTopic {
-                    name: NAME.to_owned(),
-                    num_partitions: 1,
-                    replication_factor,
-                    configs,
-                    ..Default::default()
-                };
-                (
-                    7,
-                    Request::CreateTopics(CreateTopicsRequest {
-                        topics: vec![topic],
-                        timeout_ms: 5_000,
-                        ..Default::default()
-                    }),
-                )
+    /// By topic id, so that a delayed request does not delete the next incarnation.
+    async fn delete(&mut self, topic_id: Uuid) -> Option<()> {
+        let topics = vec![DeleteTopicState { name: None, topic_id }];
+        let request = DeleteTopicsRequest { topics, timeout_ms: 5_000, ..Default::default() };
+        loop {
+            self.turn().await?;
+            let response = self.client.call_with_version(6, request.clone()).await;
+            let code = response.ok().and_then(|it| Some(it.responses.first()?.error_code));
+            // A request whose response was lost may have deleted it.
+            if matches!(code, Some(ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_ID)) {
+                return Some(());
             }
-            Step::Name => {
-                let topic =
-                    MetadataRequestTopic { name: Some(NAME.to_owned()), ..Default::default() };
-                let request = MetadataRequest {
-                    topics: Some(vec![topic]),
-                    allow_auto_topic_creation: false,
-                    ..Default::default()
-                };
-                (12, Request::Metadata(request))
-            }
-            // By topic id, so that a node that has missed the deletion accepts no records of the
-            // next incarnation.
-            Step::Produce { .. } => (13, Request::Produce(self.batch(now))),
-            Step::Read { from } => (13, Request::Fetch(self.fetch(from))),
-            Step::Delete => {
-                // By topic id, so that a delayed request does not delete the next incarnation.
-                let topic = DeleteTopicState { name: None, topic_id: self.id };
-                (
-                    6,
-                    Request::DeleteTopics(DeleteTopicsRequest {
-                        topics: vec![topic],
-                        timeout_ms: 5_000,
-                        ..Default::default()
-                    }),
-                )
-            }
-        };
-        connection.send_request(now, version, request);
-    }
-
-    fn on_response(&mut self, now: Now, connection: &mut Connection, response: &Response) {
-        if connection.nodes() > 1 && is_redirected(response) {
-            return connection.try_next_node(now);
         }
-        self.step = match (self.step, response) {
-            (Step::Create, Response::CreateTopics(response)) => {
-                match response.topics.first().map(|topic| topic.error_code) {
-                    Some(ErrorCode::NONE | ErrorCode::TOPIC_ALREADY_EXISTS) => Step::Name,
-                    Some(_) | None => Step::Create,
-                }
-            }
-            (Step::Name, Response::Metadata(response)) => match response.topics.first() {
-                Some(topic)
-                    if topic.topic_id != Uuid::ZERO && !self.former.contains(&topic.topic_id) =>
-                {
-                    self.id = topic.topic_id;
-                    Step::Produce { left: self.rng.random_range(1..6) }
-                }
-                Some(_) | None => Step::Create,
-            },
-            (Step::Produce { left }, Response::Produce(response)) => {
-                let results =
-                    response.responses.iter().flat_map(|topic| &topic.partition_responses);
-                let value = self.value();
-                let taken = results.filter(|result| result.error_code == ErrorCode::NONE);
-                self.acknowledged.extend(taken.map(|result| (result.base_offset.0, value.clone())));
-                if left > 1 { Step::Produce { left: left - 1 } } else { Step::Read { from: 0 } }
-            }
-            (Step::Read { from }, Response::Fetch(response)) => match self.read(from, response) {
-                Some(next) => {
-                    self.next = now.at;
-                    Step::Read { from: next }
-                }
-                None => {
-                    self.next = now.at.after(self.every);
-                    Step::Delete
-                }
-            },
-            (Step::Delete, Response::DeleteTopics(response)) => {
-                match response.responses.first().map(|topic| topic.error_code) {
-                    // A request whose response was lost may have deleted it.
-                    Some(ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_ID) => {
-                        self.former.insert(self.id);
-                        self.incarnation += 1;
-                        self.acknowledged.clear();
-                        self.next = now.at;
-                        Step::Create
-                    }
-                    Some(_) | None => Step::Delete,
-                }
-            }
-            (step, _) => step,
-        };
     }
 }

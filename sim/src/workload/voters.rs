@@ -6,25 +6,21 @@
 //! Kafka could give the same response. Once the cluster is healed, a single operator continues, and
 //! the voters must match its responses exactly.
 
-use super::SharedState;
-use crate::plan::Plan;
-use crate::plan::{CLUSTER, QuorumKnobs, controller_endpoint};
+use super::script::Client;
+use super::{SharedState, pick};
+use crate::plan::{CLUSTER, Plan, QuorumKnobs, controller_endpoint};
 use crate::random::Random as _;
-use crate::workload::connection::Connection;
-use crate::workload::task::Task;
 use klamm_explore::show;
 use klamm_metadata::quorum::Replica as Voter;
-use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
+use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::add_raft_voter::{AddRaftVoterRequest, Listener};
 use klamm_protocol::wire::api::describe_quorum::{
-    DescribeQuorumRequest, DescribeQuorumResponse, PartitionData, TopicData,
+    DescribeQuorumRequest, PartitionData, ReplicaState, TopicData,
 };
 use klamm_protocol::wire::api::remove_raft_voter::RemoveRaftVoterRequest;
-use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
@@ -34,167 +30,208 @@ use std::time::Duration;
 const QUIET: Duration = Duration::from_secs(14);
 /// The pause between steps after that.
 const STEP: Duration = Duration::from_millis(300);
+const NO_DISK: Uuid = Uuid([0xee; 16]);
 
-/// An operator that changes the voters.
-pub struct Voters {
-    knobs: QuorumKnobs,
-    /// Whether it is the one that continues after the cluster is healed.
-    is_first: bool,
-    controllers: Vec<u32>,
-    shared: SharedState,
-    rng: Rng,
-    next: Instant,
-    /// The voters and the leader in the last DescribeQuorum response.
-    seen: Option<(BTreeSet<Voter>, BrokerId)>,
-    /// The value of `seen` before the last change request.
-    before: Option<(BTreeSet<Voter>, BrokerId)>,
-    in_flight: Option<InFlight>,
-    /// A request to repeat immediately.
-    retry: Option<InFlight>,
-    /// From this time on, no other operator makes changes.
-    only_operator_from: Option<Instant>,
-    /// The possible voter sets after that time.
-    possible: Option<SortedSet<BTreeSet<Voter>>>,
-    is_done: bool,
-}
+/// The voters and the leader.
+type Quorum = (BTreeSet<Voter>, BrokerId);
 
-/// A request to the quorum.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum InFlight {
-    Describe,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
     Add(Voter, Defect),
     Remove(Voter, Defect),
-}
-
-impl fmt::Display for InFlight {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (api, voter, defect) = match self {
-            Self::Describe => return f.write_str("DescribeQuorum"),
-            Self::Add(voter, defect) => ("AddRaftVoter", voter, defect),
-            Self::Remove(voter, defect) => ("RemoveRaftVoter", voter, defect),
-        };
-        let defect = match defect {
-            Defect::None => "",
-            Defect::Directory => " with an unknown directory id",
-            Defect::NoDirectory => " without a directory id",
-            Defect::NoListener => " with an unknown listener name",
-            Defect::Cluster => " with a wrong cluster id",
-        };
-        write!(f, "{api} for [{}]{defect}", show::voter(voter))
-    }
 }
 
 /// A deliberate defect in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Defect {
-    /// The request is valid.
     None,
-    /// An unknown directory id.
-    Directory,
-    /// No directory id.
+    UnknownDirectory,
     NoDirectory,
-    /// An unknown listener name.
-    NoListener,
-    /// A wrong cluster id.
-    Cluster,
+    UnknownListener,
+    WrongCluster,
 }
 
-const NO_DISK: Uuid = Uuid([0xee; 16]);
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (api, voter, defect) = match self {
+            Self::Add(voter, defect) => ("AddRaftVoter", voter, defect),
+            Self::Remove(voter, defect) => ("RemoveRaftVoter", voter, defect),
+        };
+        let defect = match defect {
+            Defect::None => "",
+            Defect::UnknownDirectory => " with an unknown directory id",
+            Defect::NoDirectory => " without a directory id",
+            Defect::UnknownListener => " with an unknown listener name",
+            Defect::WrongCluster => " with a wrong cluster id",
+        };
+        write!(f, "{api} for [{}]{defect}", show::voter(voter))
+    }
+}
 
-impl Voters {
-    /// Operator 0 continues after the cluster is healed.
-    #[must_use]
-    pub(crate) fn of_plan(
-        plan: &Plan,
-        knobs: QuorumKnobs,
-        number: u32,
-        shared: SharedState,
-    ) -> Self {
-        Self {
-            knobs,
-            is_first: number == 0,
-            controllers: plan.voters().collect(),
-            shared,
-            rng: rng::stream(plan.seed, &format!("operator of voters {number}")),
-            next: Instant(knobs.every),
-            seen: None,
-            before: None,
-            in_flight: None,
-            retry: None,
-            only_operator_from: None,
-            possible: None,
-            is_done: false,
+impl Change {
+    fn applied_to(self, mut voters: BTreeSet<Voter>) -> BTreeSet<Voter> {
+        match self {
+            Self::Add(voter, _) => voters.insert(voter),
+            Self::Remove(voter, _) => voters.remove(&voter),
+        };
+        voters
+    }
+
+    /// The possible voter sets after this response, or without one.
+    fn outcomes(self, before: BTreeSet<Voter>, code: Option<ErrorCode>) -> Vec<BTreeSet<Voter>> {
+        let after = self.applied_to(before.clone());
+        // After an error, it may still take effect, or did in an attempt whose response was lost.
+        if code == Some(ErrorCode::NONE) { vec![after] } else { vec![before, after] }
+    }
+
+    /// Whether Kafka could return `code` in some state of the quorum.
+    fn may_return(self, code: ErrorCode) -> bool {
+        // Another change is in progress or still unchecked, or the leader has changed.
+        let transient = [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
+        let others: &[ErrorCode] = match self {
+            Self::Add(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::DUPLICATE_VOTER],
+            Self::Add(_, Defect::UnknownDirectory) => &[ErrorCode::DUPLICATE_VOTER],
+            Self::Remove(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::VOTER_NOT_FOUND],
+            Self::Remove(_, Defect::UnknownDirectory) => &[ErrorCode::VOTER_NOT_FOUND],
+            Self::Add(_, Defect::NoDirectory | Defect::UnknownListener)
+            | Self::Remove(_, Defect::NoDirectory | Defect::UnknownListener) => {
+                &[ErrorCode::INVALID_REQUEST]
+            }
+            Self::Add(_, Defect::WrongCluster) | Self::Remove(_, Defect::WrongCluster) => {
+                &[ErrorCode::INCONSISTENT_CLUSTER_ID]
+            }
+        };
+        transient.contains(&code) || others.contains(&code)
+    }
+}
+
+/// Operator 0 continues after the faults have ended.
+pub(super) async fn run(mut client: Client, plan: Plan, knobs: QuorumKnobs, number: u32) {
+    let mut operator = Operator {
+        knobs,
+        controllers: plan.voters().map(|node| BrokerId(node as i32)).collect(),
+        shared: client.shared().clone(),
+        rng: rng::stream(plan.seed, &format!("operator of voters {number}")),
+    };
+    operator.change_during_faults(&mut client).await;
+    if number == 0 {
+        let voters = operator.settle(&mut client).await;
+        client.shared().borrow_mut().voters = Some(voters);
+    }
+}
+
+struct Operator {
+    knobs: QuorumKnobs,
+    controllers: Vec<BrokerId>,
+    shared: SharedState,
+    rng: Rng,
+}
+
+impl Operator {
+    async fn change_during_faults(&mut self, client: &mut Client) {
+        let every = Duration::from_nanos(self.knobs.every);
+        let mut seen: Option<Quorum> = None;
+        client.delay_turn(every);
+        loop {
+            client.turn(every.mul_f64(self.rng.random_range(0.2..1.8))).await;
+            if client.have_faults_ended() {
+                return;
+            }
+            let change = seen.as_ref().and_then(|quorum| self.choose(quorum, client.now()));
+            let (Some((voters, leader)), Some(change)) = (seen.take(), change) else {
+                seen = self.describe(client).await;
+                continue;
+            };
+            let mut code = self.send(client, change).await;
+            if code == Some(ErrorCode::NONE) && self.rng.random_ratio(2, 3) {
+                // Request the next change immediately. The last one may not be committed yet, if
+                // the operator did not wait for that.
+                seen = Some((change.applied_to(voters), leader));
+                client.delay_turn(Duration::ZERO);
+                continue;
+            }
+            while code.is_some() && self.rng.random_ratio(1, 6) && !client.have_faults_ended() {
+                code = self.send(client, change).await;
+            }
         }
     }
 
-    fn violation(&self, what: String) {
-        self.shared.borrow_mut().violations.push(what);
+    /// Makes the last changes as the only operator, and returns the final voters.
+    async fn settle(&mut self, client: &mut Client) -> BTreeSet<Voter> {
+        client.wait_until(client.now().after(QUIET)).await;
+        let mut possible = Vec::new();
+        loop {
+            client.turn(STEP).await;
+            let Some((voters, _)) = self.describe(client).await else { continue };
+            if !possible.is_empty() && !possible.contains(&voters) {
+                client.violation(format!(
+                    "the voters are {}, but the requested changes only allow {}",
+                    show::voters(&voters),
+                    show::list(possible.iter().map(show::voters))
+                ));
+                continue;
+            }
+            client.turn(STEP).await;
+            let Some(change) = self.choose_after_faults(&voters) else { return voters };
+            possible = change.outcomes(voters, self.send(client, change).await);
+        }
+    }
+
+    // The choice of changes.
+
+    fn choose(&mut self, (voters, leader): &Quorum, now: Instant) -> Option<Change> {
+        if self.rng.random_ratio(1, 5) {
+            return Some(self.choose_invalid(voters));
+        }
+        if let Some(stale_voter) = self.without_disk(voters) {
+            return Some(Change::Remove(stale_voter, Defect::None));
+        }
+        let non_voters = self.non_voters(voters);
+        let may_remove = voters.len() > self.knobs.min_voters
+            && now.0 > self.knobs.wipes_until
+            && self.all_replaced(voters);
+        let removes = may_remove && (non_voters.is_empty() || self.rng.random_bool(0.5));
+        if removes {
+            let all: Vec<Voter> = voters.iter().copied().collect();
+            let leader =
+                all.iter().find(|it| it.0 == *leader).filter(|_| self.rng.random_ratio(1, 3));
+            let voter = leader.copied().unwrap_or_else(|| pick(&mut self.rng, &all));
+            Some(Change::Remove(voter, Defect::None))
+        } else if non_voters.is_empty() {
+            None
+        } else {
+            Some(Change::Add(pick(&mut self.rng, &non_voters), Defect::None))
+        }
+    }
+
+    fn choose_invalid(&mut self, voters: &BTreeSet<Voter>) -> Change {
+        let id = pick(&mut self.rng, &self.controllers);
+        let current = self.current_identity(id);
+        let voter = voters.iter().find(|voter| voter.0 == id).copied().unwrap_or(current);
+        match self.rng.random_range(0..8) {
+            0 => Change::Add((id, NO_DISK), Defect::UnknownDirectory),
+            1 => Change::Add((id, Uuid::ZERO), Defect::NoDirectory),
+            2 => Change::Add(current, Defect::UnknownListener),
+            3 => Change::Add(current, Defect::WrongCluster),
+            // It may be a voter already.
+            4 => Change::Add(current, Defect::None),
+            5 => Change::Remove((id, NO_DISK), Defect::UnknownDirectory),
+            6 => Change::Remove((id, Uuid::ZERO), Defect::NoDirectory),
+            _ => Change::Remove(voter, Defect::WrongCluster),
+        }
+    }
+
+    fn choose_after_faults(&self, voters: &BTreeSet<Voter>) -> Option<Change> {
+        if let Some(stale_voter) = self.without_disk(voters) {
+            return Some(Change::Remove(stale_voter, Defect::None));
+        }
+        let next = *self.non_voters(voters).first()?;
+        self.knobs.restores.then_some(Change::Add(next, Defect::None))
     }
 
     /// The node with its current directory id.
     fn current_identity(&self, id: BrokerId) -> Voter {
         (id, self.shared.borrow().disks.get(&id).copied().unwrap_or_default())
-    }
-
-    // Requests.
-
-    /// Chooses the next request during the faults.
-    fn choose(&mut self, now: Now) -> InFlight {
-        self.before = self.seen.take();
-        let Some((voters, leader)) = self.before.clone() else { return InFlight::Describe };
-        if self.rng.random_ratio(1, 5) {
-            return self.choose_invalid(&voters);
-        }
-        if let Some(stale_voter) = self.without_disk(&voters) {
-            return InFlight::Remove(stale_voter, Defect::None);
-        }
-        let non_voters = self.non_voters(&voters);
-        let may_remove = voters.len() > self.knobs.min_voters
-            && now.at.0 > self.knobs.wipes_until
-            && self.all_replaced(&voters);
-        if !non_voters.is_empty() {
-            let removes = may_remove && self.rng.random_bool(0.5);
-            if !removes {
-                return InFlight::Add(
-                    non_voters[self.rng.random_range(0..non_voters.len())],
-                    Defect::None,
-                );
-            }
-        }
-        if !may_remove {
-            return InFlight::Describe;
-        }
-        let all: Vec<Voter> = voters.into_iter().collect();
-        let leader = all
-            .iter()
-            .find(|voter| voter.0 == leader)
-            .filter(|_| self.rng.random_ratio(1, 3))
-            .copied();
-        InFlight::Remove(
-            leader.unwrap_or_else(|| all[self.rng.random_range(0..all.len())]),
-            Defect::None,
-        )
-    }
-
-    fn choose_invalid(&mut self, voters: &BTreeSet<Voter>) -> InFlight {
-        let id =
-            BrokerId(self.controllers[self.rng.random_range(0..self.controllers.len())] as i32);
-        let voter = voters
-            .iter()
-            .find(|voter| voter.0 == id)
-            .copied()
-            .unwrap_or_else(|| self.current_identity(id));
-        match self.rng.random_range(0..8) {
-            0 => InFlight::Add((id, NO_DISK), Defect::Directory),
-            1 => InFlight::Add((id, Uuid::ZERO), Defect::NoDirectory),
-            2 => InFlight::Add(self.current_identity(id), Defect::NoListener),
-            3 => InFlight::Add(self.current_identity(id), Defect::Cluster),
-            // It may be a voter already.
-            4 => InFlight::Add(self.current_identity(id), Defect::None),
-            5 => InFlight::Remove((id, NO_DISK), Defect::Directory),
-            6 => InFlight::Remove((id, Uuid::ZERO), Defect::NoDirectory),
-            _ => InFlight::Remove(voter, Defect::Cluster),
-        }
     }
 
     /// A voter that has lost its disk.
@@ -211,256 +248,88 @@ impl Voters {
 
     /// The controllers that are not voters.
     fn non_voters(&self, voters: &BTreeSet<Voter>) -> Vec<Voter> {
-        let ids = self.controllers.iter().map(|node| BrokerId(*node as i32));
-        ids.filter(|id| voters.iter().all(|voter| voter.0 != *id))
-            .map(|id| self.current_identity(id))
-            .collect()
+        let ids = self.controllers.iter().filter(|id| voters.iter().all(|voter| voter.0 != **id));
+        ids.map(|id| self.current_identity(*id)).collect()
     }
 
-    /// Chooses the next request after the cluster is healed, or `None` when finished.
-    fn choose_after_faults(&mut self) -> Option<InFlight> {
-        let Some((voters, _)) = self.seen.take() else { return Some(InFlight::Describe) };
-        if let Some(stale_voter) = self.without_disk(&voters) {
-            return Some(InFlight::Remove(stale_voter, Defect::None));
-        }
-        if let Some(&next) = self.non_voters(&voters).first()
-            && self.knobs.restores
-        {
-            return Some(InFlight::Add(next, Defect::None));
-        }
-        self.is_done = true;
-        self.shared.borrow_mut().voters = Some(voters);
-        None
-    }
+    // Requests.
 
-    fn send(&mut self, now: Now, connection: &mut Connection, in_flight: InFlight) {
-        let cluster = |defect: Defect| {
-            Some(if defect == Defect::Cluster { "another" } else { CLUSTER }.to_owned())
+    /// Returns the error code of the response, if there is one.
+    async fn send(&mut self, client: &mut Client, change: Change) -> Option<ErrorCode> {
+        let (Change::Add(voter, defect) | Change::Remove(voter, defect)) = change;
+        let (voter_id, voter_directory_id) = voter;
+        let cluster = if defect == Defect::WrongCluster { "another" } else { CLUSTER };
+        let cluster_id = Some(cluster.to_owned());
+        let code = if let Change::Add(..) = change {
+            let endpoint = controller_endpoint(voter_id.0 as u32);
+            let name =
+                if defect == Defect::UnknownListener { "OTHER".into() } else { endpoint.name };
+            let request = AddRaftVoterRequest {
+                cluster_id,
+                timeout_ms: 5_000,
+                voter_id,
+                voter_directory_id,
+                listeners: vec![Listener { name, host: endpoint.host, port: endpoint.port }],
+                ack_when_committed: self.rng.random_ratio(2, 3),
+            };
+            client.call(request).await.ok()?.error_code
+        } else {
+            let request = RemoveRaftVoterRequest { cluster_id, voter_id, voter_directory_id };
+            client.call(request).await.ok()?.error_code
         };
-        match &in_flight {
-            InFlight::Describe => {
-                let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
-                let topics =
-                    vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
-                connection.send_request(
-                    now,
-                    2,
-                    Request::DescribeQuorum(DescribeQuorumRequest { topics }),
-                );
-            }
-            InFlight::Add((voter_id, voter_directory_id), defect) => {
-                let endpoint = controller_endpoint(voter_id.0 as u32);
-                let name =
-                    if *defect == Defect::NoListener { "OTHER".to_owned() } else { endpoint.name };
-                let listeners = vec![Listener { name, host: endpoint.host, port: endpoint.port }];
-                let ack_when_committed = self.rng.random_ratio(2, 3);
-                let request = AddRaftVoterRequest {
-                    cluster_id: cluster(*defect),
-                    timeout_ms: 5_000,
-                    voter_id: *voter_id,
-                    voter_directory_id: *voter_directory_id,
-                    listeners,
-                    ack_when_committed,
-                };
-                connection.send_request(now, 1, Request::AddRaftVoter(request));
-            }
-            InFlight::Remove((voter_id, voter_directory_id), defect) => {
-                let request = RemoveRaftVoterRequest {
-                    cluster_id: cluster(*defect),
-                    voter_id: *voter_id,
-                    voter_directory_id: *voter_directory_id,
-                };
-                connection.send_request(now, 0, Request::RemoveRaftVoter(request));
-            }
+        if !change.may_return(code) {
+            client.violation(format!("{change} returned the unexpected error {code}"));
         }
-        self.in_flight = Some(in_flight);
+        Some(code)
     }
 
-    // Responses.
-
-    fn on_described(&mut self, response: &DescribeQuorumResponse) {
+    async fn describe(&self, client: &mut Client) -> Option<Quorum> {
+        let partitions = vec![PartitionData { partition_index: PartitionIndex(0) }];
+        let topics = vec![TopicData { topic_name: "__cluster_metadata".to_owned(), partitions }];
+        let response = client.call_with_version(2, DescribeQuorumRequest { topics }).await.ok()?;
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition.filter(|_| response.error_code.is_none()) else {
-            return self
-                .violation(format!("DescribeQuorum returned no quorum: {}", response.error_code));
+            client.violation(format!("DescribeQuorum returned no quorum: {}", response.error_code));
+            return None;
         };
-        if partition.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
-            return;
+        let code = partition.error_code;
+        if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+            return None;
         }
-        let all: Vec<Voter> = partition
-            .current_voters
-            .iter()
-            .map(|it| (it.replica_id, it.replica_directory_id))
-            .collect();
-        let ids: BTreeSet<BrokerId> = all.iter().map(|voter| voter.0).collect();
-        let are_controllers = ids.iter().all(|id| self.controllers.contains(&(id.0 as u32)));
-        let are_named = all.iter().all(|voter| voter.1 != Uuid::ZERO && voter.1 != NO_DISK);
-        let is_both = partition
-            .observers
-            .iter()
-            .any(|it| all.contains(&(it.replica_id, it.replica_directory_id)));
-        if !partition.error_code.is_none()
-            || all.is_empty()
-            || ids.len() < all.len()
-            || !are_controllers
-            || !are_named
-            || is_both
-        {
-            let observers: Vec<Voter> = partition
-                .observers
-                .iter()
-                .map(|it| (it.replica_id, it.replica_directory_id))
-                .collect();
-            let (voters, observers) = (show::voters(&all), show::voters(&observers));
-            return self.violation(format!(
-                "DescribeQuorum returned an invalid quorum: {}, voters {voters}, observers \
-                 {observers}",
-                partition.error_code
+        let identity = |it: &ReplicaState| (it.replica_id, it.replica_directory_id);
+        let voters: Vec<Voter> = partition.current_voters.iter().map(identity).collect();
+        let observers: Vec<Voter> = partition.observers.iter().map(identity).collect();
+        if !code.is_none() || !self.is_valid(&voters, &observers) {
+            let (voters, observers) = (show::voters(&voters), show::voters(&observers));
+            client.violation(format!(
+                "DescribeQuorum returned an invalid quorum: {code}, voters {voters}, observers \
+                 {observers}"
             ));
+            return None;
         }
-        let voters: BTreeSet<Voter> = all.into_iter().collect();
-        if let Some(possible) =
-            self.possible.as_ref().filter(|possible| !possible.contains(&voters))
-        {
-            return self.violation(format!(
-                "the voters are {}, but the requested changes only allow {}",
-                show::voters(&voters),
-                show::list(possible.iter().map(show::voters))
-            ));
-        }
-        if self.is_only_operator() {
-            self.possible = Some([voters.clone()].into());
-        }
-        self.seen = Some((voters, partition.leader_id));
+        Some((voters.into_iter().collect(), partition.leader_id))
     }
 
-    fn is_only_operator(&self) -> bool {
-        self.only_operator_from.is_some()
-    }
-
-    /// Checks that Kafka could return `code` in some state of the quorum.
-    fn check_response(&self, request: &InFlight, code: ErrorCode) {
-        // Another change is in progress or still unchecked, or the leader has changed.
-        let transient = [ErrorCode::REQUEST_TIMED_OUT, ErrorCode::NOT_LEADER_OR_FOLLOWER];
-        let others: &[ErrorCode] = match request {
-            InFlight::Describe => return,
-            InFlight::Add(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::DUPLICATE_VOTER],
-            InFlight::Add(_, Defect::Directory) => &[ErrorCode::DUPLICATE_VOTER],
-            InFlight::Remove(_, Defect::None) => &[ErrorCode::NONE, ErrorCode::VOTER_NOT_FOUND],
-            InFlight::Remove(_, Defect::Directory) => &[ErrorCode::VOTER_NOT_FOUND],
-            InFlight::Add(_, Defect::NoDirectory | Defect::NoListener)
-            | InFlight::Remove(_, Defect::NoDirectory | Defect::NoListener) => {
-                &[ErrorCode::INVALID_REQUEST]
-            }
-            InFlight::Add(_, Defect::Cluster) | InFlight::Remove(_, Defect::Cluster) => {
-                &[ErrorCode::INCONSISTENT_CLUSTER_ID]
-            }
-        };
-        if !transient.contains(&code) && !others.contains(&code) {
-            self.violation(format!("{request} returned the unexpected error {code}"));
-        }
-    }
-
-    /// Updates the possible voter sets, once no other operator changes them.
-    fn update_possible(&mut self, in_flight: &InFlight, code: Option<ErrorCode>) {
-        let Some(possible) = &mut self.possible else { return };
-        let after: SortedSet<BTreeSet<Voter>> =
-            possible.iter().map(|voters| applied(voters, in_flight)).collect();
-        match code {
-            Some(ErrorCode::NONE) => *possible = after,
-            // It may still take effect, or did in an attempt whose response was lost.
-            _ => possible.extend(after),
-        }
-    }
-}
-
-/// The voters after a change.
-fn applied(voters: &BTreeSet<Voter>, in_flight: &InFlight) -> BTreeSet<Voter> {
-    let mut voters = voters.clone();
-    match in_flight {
-        InFlight::Add(voter, _) => drop(voters.insert(*voter)),
-        InFlight::Remove(voter, _) => drop(voters.remove(voter)),
-        InFlight::Describe => {}
-    }
-    voters
-}
-
-impl Task for Voters {
-    fn next(&self) -> Option<Instant> {
-        let is_over =
-            self.is_done || (!self.is_first && self.shared.borrow().healed_since.is_some());
-        (!is_over).then_some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        if self.shared.borrow().healed_since.is_some() {
-            let only_operator_from = *self.only_operator_from.get_or_insert_with(|| {
-                // Another operator may have changed the voters since they were described.
-                self.seen = None;
-                self.retry = None;
-                now.at.after(QUIET)
-            });
-            self.next = only_operator_from.max(now.at.after(STEP));
-            if now.at >= only_operator_from
-                && let Some(in_flight) = self.choose_after_faults()
-            {
-                self.send(now, connection, in_flight);
-            }
-            return;
-        }
-        self.next = now
-            .at
-            .after(Duration::from_nanos(self.knobs.every).mul_f64(self.rng.random_range(0.2..1.8)));
-        let in_flight = self.retry.take().unwrap_or_else(|| self.choose(now));
-        self.send(now, connection, in_flight);
-    }
-
-    fn on_response(&mut self, now: Now, _: &mut Connection, response: &Response) {
-        let Some(in_flight) = self.in_flight.take() else { return };
-        let code = if let Response::DescribeQuorum(response) = response {
-            return self.on_described(response);
-        } else if let Response::AddRaftVoter(response) = response {
-            response.error_code
-        } else if let Response::RemoveRaftVoter(response) = response {
-            response.error_code
-        } else {
-            return;
-        };
-        self.check_response(&in_flight, code);
-        self.update_possible(&in_flight, Some(code));
-        if self.is_only_operator() {
-            return;
-        }
-        // Request the next change immediately. The last one may not be committed yet, if the
-        // operator did not wait for that.
-        if let Some((voters, leader)) = self.before.take()
-            && code.is_none()
-            && self.rng.random_ratio(2, 3)
-        {
-            self.seen = Some((applied(&voters, &in_flight), leader));
-            self.next = now.at;
-        } else if self.rng.random_ratio(1, 6) {
-            self.retry = Some(in_flight);
-            self.next = now.at;
-        }
-    }
-
-    fn on_request_lost(&mut self) {
-        if let Some(in_flight) = self.in_flight.take() {
-            self.update_possible(&in_flight, None);
-        }
+    fn is_valid(&self, voters: &[Voter], observers: &[Voter]) -> bool {
+        let ids: BTreeSet<BrokerId> = voters.iter().map(|voter| voter.0).collect();
+        !voters.is_empty()
+            && ids.len() == voters.len()
+            && ids.iter().all(|id| self.controllers.contains(id))
+            && voters.iter().all(|voter| voter.1 != Uuid::ZERO && voter.1 != NO_DISK)
+            && observers.iter().all(|observer| !voters.contains(observer))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::WorkloadState;
-    use std::cell::RefCell;
-    use std::rc::Rc;
 
-    fn operator() -> Voters {
-        let plan = Plan::general(1).on(3);
+    fn voter(id: i32, disk: u8) -> Voter {
+        (BrokerId(id), Uuid([disk; 16]))
+    }
+
+    #[test]
+    fn a_voter_that_lost_its_disk_is_replaced_after_the_faults() {
         let knobs = QuorumKnobs {
             first: 3,
             min_voters: 2,
@@ -469,58 +338,33 @@ mod tests {
             wipes_until: 0,
             restores: true,
         };
-        let shared: SharedState = Rc::new(RefCell::new(WorkloadState::default()));
-        for id in 1..=3 {
-            shared.borrow_mut().disks.insert(BrokerId(id), Uuid([id as u8; 16]));
-        }
-        Voters { controllers: vec![1, 2, 3], ..Voters::of_plan(&plan, knobs, 0, shared) }
-    }
-
-    fn voter(id: i32, disk: u8) -> Voter {
-        (BrokerId(id), Uuid([disk; 16]))
-    }
-
-    #[test]
-    fn a_voter_that_lost_its_disk_is_replaced_after_the_faults() {
-        let mut operator = operator();
+        let shared = SharedState::default();
+        shared.borrow_mut().disks = [voter(1, 1), voter(2, 2), voter(3, 3)].into();
+        let controllers = (1..=3).map(BrokerId).collect();
+        let operator = Operator { knobs, controllers, shared, rng: rng::stream(1, "test") };
         let mut voters: BTreeSet<Voter> = [voter(1, 1), voter(2, 9), voter(3, 3)].into();
         for step in
-            [InFlight::Remove(voter(2, 9), Defect::None), InFlight::Add(voter(2, 2), Defect::None)]
+            [Change::Remove(voter(2, 9), Defect::None), Change::Add(voter(2, 2), Defect::None)]
         {
-            operator.seen = Some((voters.clone(), BrokerId(1)));
-            assert_eq!(operator.choose_after_faults(), Some(step.clone()));
-            voters = applied(&voters, &step);
+            assert_eq!(operator.choose_after_faults(&voters), Some(step));
+            voters = step.applied_to(voters);
         }
-        operator.seen = Some((voters.clone(), BrokerId(1)));
-        assert_eq!(
-            (operator.choose_after_faults(), &operator.shared.borrow().voters),
-            (None, &Some(voters))
-        );
+        assert_eq!(operator.choose_after_faults(&voters), None);
     }
 
     #[test]
     fn a_change_without_a_response_may_have_taken_effect() {
-        let mut operator = operator();
         let before: BTreeSet<Voter> = [voter(1, 1), voter(2, 2)].into();
         let after: BTreeSet<Voter> = [voter(1, 1)].into();
-        let remove = InFlight::Remove(voter(2, 2), Defect::None);
-        operator.possible = Some([before.clone()].into());
-        operator.update_possible(&remove, None);
-        assert_eq!(operator.possible, Some([before, after.clone()].into()));
-        operator.update_possible(&remove, Some(ErrorCode::NONE));
-        assert_eq!(operator.possible, Some([after].into()));
+        let remove = Change::Remove(voter(2, 2), Defect::None);
+        assert_eq!(remove.outcomes(before.clone(), None), [before.clone(), after.clone()]);
+        assert_eq!(remove.outcomes(before, Some(ErrorCode::NONE)), [after]);
     }
 
     #[test]
-    fn an_error_that_kafka_would_not_return_is_a_violation() {
-        let operator = operator();
-        operator
-            .check_response(&InFlight::Add(voter(1, 1), Defect::None), ErrorCode::DUPLICATE_VOTER);
-        assert!(operator.shared.borrow().violations.is_empty());
-        operator.check_response(
-            &InFlight::Add((BrokerId(1), NO_DISK), Defect::Directory),
-            ErrorCode::NONE,
-        );
-        assert_eq!(operator.shared.borrow().violations.len(), 1);
+    fn an_error_that_kafka_would_not_return_is_unexpected() {
+        assert!(Change::Add(voter(1, 1), Defect::None).may_return(ErrorCode::DUPLICATE_VOTER));
+        let invalid = Change::Add((BrokerId(1), NO_DISK), Defect::UnknownDirectory);
+        assert!(!invalid.may_return(ErrorCode::NONE));
     }
 }

@@ -3,6 +3,7 @@
 use super::cluster::{Cluster, NODES, Name, TIMEOUT};
 use super::ledger::{Consumer, Expectation, Ledger};
 use super::targets::{Flip, Target};
+use crate::workload::script::requests::{self, BROKER, TOPIC};
 use crate::workload::script::{Outcome, Script, produce_request, require, require_ok};
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
@@ -13,14 +14,9 @@ use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_protocol::wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
-use klamm_protocol::wire::api::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
+use klamm_protocol::wire::api::create_topics::CreatableReplicaAssignment;
 use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::batch::{Batch, Compression};
@@ -100,28 +96,18 @@ impl Clients {
                 .map(|it| BrokerId(it.cast_signed()))
                 .into(),
         };
-        let config = |name: &str, value: &str| CreatableTopicConfig {
-            name: name.to_owned(),
-            value: Some(value.to_owned()),
-        };
-        let topics = TOPICS.map(|topic| CreatableTopic {
-            name: topic.name.to_owned(),
-            num_partitions: -1,
-            replication_factor: -1,
-            assignments: cases.iter().filter(|case| case.topic == topic).map(assignment).collect(),
-            configs: vec![
-                config(
-                    "cleanup.policy",
-                    if topic.is_compacted { "compact,delete" } else { "delete" },
-                ),
-                config("internal.segment.bytes", &SEGMENT_BYTES.to_string()),
-                config("min.compaction.lag.ms", &(24 * HOUR_MS).to_string()),
-            ],
+        let topics = TOPICS.map(|topic| {
+            let policy = if topic.is_compacted { "compact,delete" } else { "delete" };
+            let configs = [
+                ("cleanup.policy", policy.to_owned()),
+                ("internal.segment.bytes", SEGMENT_BYTES.to_string()),
+                ("min.compaction.lag.ms", (24 * HOUR_MS).to_string()),
+            ];
+            let mut new = requests::new_topic(topic.name, -1, -1, &configs);
+            new.assignments = cases.iter().filter(|it| it.topic == topic).map(assignment).collect();
+            new
         });
-        let created = cluster.call(
-            INTACT,
-            CreateTopicsRequest { topics: topics.into(), timeout_ms: 5_000, validate_only: false },
-        )?;
+        let created = cluster.call(INTACT, requests::create_topics(topics.into()))?;
         created.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))?;
         for key_type in [0, 1] {
             cluster.retry(TIMEOUT, |it| {
@@ -416,11 +402,17 @@ pub(super) fn consume(
 }
 
 pub(super) fn configure_topics(cluster: &mut Cluster, key: &str, value: i64) -> Outcome {
-    configure(cluster, 2, &TOPICS.map(|topic| topic.name), key, value)
+    configure(cluster, TOPIC, &TOPICS.map(|topic| topic.name), key, value)
 }
 
 pub(super) fn throttle_moves(cluster: &mut Cluster, bytes_per_second: i64) -> Outcome {
-    configure(cluster, 4, &[""], "replica.alter.log.dirs.io.max.bytes.per.second", bytes_per_second)
+    configure(
+        cluster,
+        BROKER,
+        &[""],
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+        bytes_per_second,
+    )
 }
 
 fn configure(
@@ -430,20 +422,9 @@ fn configure(
     key: &str,
     value: i64,
 ) -> Outcome {
-    let configs = vec![AlterableConfig {
-        name: key.to_owned(),
-        config_operation: 0,
-        value: Some(value.to_string()),
-    }];
-    let resource = |name: &&str| AlterConfigsResource {
-        resource_type,
-        resource_name: (*name).to_owned(),
-        configs: configs.clone(),
-    };
-    let request = IncrementalAlterConfigsRequest {
-        resources: names.iter().map(resource).collect(),
-        validate_only: false,
-    };
+    let value = value.to_string();
+    let changes = |name| requests::config_changes((resource_type, name), &[(key, Some(&value))]);
+    let request = requests::alter_configs(names.iter().copied().map(changes).collect());
     cluster.retry(TIMEOUT, |it| {
         it.call(INTACT, request.clone())?
             .responses

@@ -7,7 +7,7 @@ use crate::random::Random as _;
 use crate::report::Recorder;
 use crate::scenario::{Action, Event, Scenario, Target};
 use crate::workload::SharedState;
-use crate::workload::admin::{AdminActor, NewTopic};
+use crate::workload::admin::{self, NewTopic};
 use crate::workload::script::ScriptActor;
 use crate::workload::traffic::{self, SharedLedger, Tally};
 use crate::world::actor::{BoxedActor, ClientId, as_client};
@@ -148,8 +148,8 @@ impl Incident {
             configs: topic.configs.clone().into_iter().collect(),
         });
         let shared = SharedState::default();
-        let admin = AdminActor::new(self.runner.addresses(), topics.collect(), shared.clone());
-        self.add_client(Box::new(admin));
+        let admin = admin::client(&self.runner.addresses(), topics.collect(), &shared);
+        self.add_client(admin);
         self.wait(LIMIT, |_| {
             shared.borrow().topics_created || !shared.borrow().violations.is_empty()
         });

@@ -6,9 +6,8 @@ use super::{POLL, Phases, ProgressDeadline, REPLICAS_LIMIT, SNAPSHOTS_LIMIT, UP_
 use crate::check::{Oracle, Progress};
 use crate::plan::SECOND;
 use crate::run::injection;
-use crate::workload::clients;
-use crate::workload::elect::Elect;
-use crate::workload::task::TaskClient;
+use crate::workload::script::Client;
+use crate::workload::{clients, elect};
 use crate::world::actor::ClientId;
 use crate::world::disk::Disk;
 use klamm_core::broker::View;
@@ -262,10 +261,9 @@ impl<T: Tier> Phases<'_, T> {
 
     fn elect(&mut self, operator: ClientId, partitions: BTreeMap<PartitionId, String>) {
         if !partitions.is_empty() {
-            let elect =
-                Elect::new(partitions.into_iter().map(|(id, topic)| (topic, id.index)).collect());
-            self.tier
-                .add_client(operator, Box::new(TaskClient::new(self.addresses.clone(), elect)));
+            let partitions = partitions.into_iter().map(|(id, topic)| (topic, id.index)).collect();
+            let main = |it| elect::run(it, partitions);
+            self.tier.add_client(operator, Client::actor(&self.addresses, &self.workload, main));
         }
     }
 }

@@ -4,8 +4,8 @@
 //! Each partition has one writer, which retries a batch until it is acknowledged. So every record
 //! and its offset are known.
 
-pub mod reader;
-pub mod writer;
+pub(super) mod reader;
+pub(super) mod writer;
 
 use crate::plan::CompactionKnobs;
 use klamm_explore::show;

@@ -3,11 +3,11 @@
 
 pub mod ledger;
 pub mod member;
-pub mod offset_monitor;
+pub(super) mod offset_monitor;
 pub mod ownership;
 pub mod quirks;
 pub mod spans;
-pub mod stability;
+pub(super) mod stability;
 pub mod tap;
 
 pub use ledger::Ledger;

@@ -67,6 +67,7 @@ macro_rules! apis {
 apis! {
     AddOffsetsToTxn v 3: add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
     AddPartitionsToTxn v 3: add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+    AddRaftVoter v 1: add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
     AllocateProducerIds v 0: allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
     AlterClientQuotas v 1: alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
     AlterPartition v 3: alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
@@ -104,13 +105,18 @@ apis! {
     LeaveGroup v 2: leave_group::{LeaveGroupRequest, LeaveGroupResponse};
     ListGroups v 5: list_groups::{ListGroupsRequest, ListGroupsResponse};
     ListOffsets v 7: list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+    ListPartitionReassignments v 0: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
     ListTransactions v 1: list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
     Metadata v 12: metadata::{MetadataRequest, MetadataResponse};
     OffsetCommit v 8: offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
     OffsetDelete v 0: offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
     OffsetFetch v 7: offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+    OffsetForLeaderEpoch v 4: offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
     Produce v 11: produce::{ProduceRequest, ProduceResponse};
     PushTelemetry v 0: push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
+    RemoveRaftVoter v 0: remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+    SaslAuthenticate v 1: sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+    SaslHandshake v 1: sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
     ShareAcknowledge v 2: share_acknowledge::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
     ShareFetch v 2: share_fetch::{ShareFetchRequest, ShareFetchResponse};
     ShareGroupHeartbeat v 1: share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};

@@ -1,12 +1,16 @@
 //! Clients that are written as `async` functions, and send raw requests. They run on both tiers.
 
 mod api;
+mod client;
+mod client_steps;
 mod members;
+pub(crate) mod requests;
 mod share_member;
 mod steps;
 mod transport;
 
 pub(crate) use api::{Api, MemberCommit, ReplicaFetch};
+pub(crate) use client::{Client, should_try_next_node};
 pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
 pub(crate) use share_member::{Ack, Delivery, ShareMember};
 pub(crate) use steps::{batch, commit_request, produce_request, require, require_ok};
@@ -51,6 +55,16 @@ impl Io {
         self.last_id += 1;
         self.last_id
     }
+
+    fn is_closed(&self, conn: ConnId) -> bool {
+        !self.connections.contains_key(&conn)
+    }
+}
+
+/// Why a request has no response.
+enum NoResponse {
+    Closed,
+    TimedOut,
 }
 
 /// A script's access to the cluster. It has one connection to each listener, for one request at a
@@ -132,68 +146,72 @@ impl Script {
 
     /// Sends a request that has no response.
     pub(crate) async fn send(&self, node: u32, request: impl Api) -> Outcome {
-        self.write((node, PORTS[0]), request.encode(), false).await.map(drop)
+        let conn = self.connect((node, PORTS[0])).await?;
+        self.write(conn, request.encode(), false);
+        Ok(())
     }
 
     async fn exchange(&self, to: (u32, u16), request: api::Encoded) -> Outcome<Response> {
-        let name = request.1.api().name();
-        let (conn, call) = self.write(to, request, true).await?;
-        let ended = |io: &mut Io| {
-            Some(io.responses.remove(&call))
-                .filter(|it| it.is_some() || !io.connections.contains_key(&conn))
-        };
-        match self.wait(self.now().after(self.timeout), ended).await {
-            Some(Some(response)) => Ok(response),
-            Some(None) => Err(format!("the connection closed during {name} to node {}", to.0)),
-            None => {
-                self.close(conn);
-                Err(format!("no response to {name} from node {} within {:?}", to.0, self.timeout))
+        let (name, node) = (request.1.api().name(), to.0);
+        let conn = self.connect(to).await?;
+        let call = self.write(conn, request, true);
+        self.await_response(conn, call).await.map_err(|why| match why {
+            NoResponse::Closed => format!("the connection closed during {name} to node {node}"),
+            NoResponse::TimedOut => {
+                format!("no response to {name} from node {node} within {:?}", self.timeout)
             }
-        }
+        })
     }
 
-    async fn write(
-        &self,
-        to: (u32, u16),
-        (version, request): api::Encoded,
-        answered: bool,
-    ) -> Outcome<(ConnId, CallId)> {
-        let conn = self.connect(to).await?;
+    fn write(&self, conn: ConnId, (version, request): api::Encoded, answered: bool) -> CallId {
         let io = &mut *self.io.borrow_mut();
-        let call = CallId(io.next_id());
-        io.out.push_back(FromClient::Send {
-            conn,
-            call,
-            version,
-            request: Box::new(request),
-            answered,
-        });
-        Ok((conn, call))
+        let (call, request) = (CallId(io.next_id()), Box::new(request));
+        io.out.push_back(FromClient::Send { conn, call, version, request, answered });
+        call
+    }
+
+    /// Closes the connection after a timeout.
+    async fn await_response(&self, conn: ConnId, call: CallId) -> Result<Response, NoResponse> {
+        let ended = |io: &mut Io| match io.responses.remove(&call) {
+            Some(response) => Some(Ok(response)),
+            None => io.is_closed(conn).then_some(Err(NoResponse::Closed)),
+        };
+        self.wait(self.now().after(self.timeout), ended).await.unwrap_or_else(|| {
+            self.close(conn);
+            Err(NoResponse::TimedOut)
+        })
     }
 
     async fn connect(&self, (node, port): (u32, u16)) -> Outcome<ConnId> {
         let known = self.connections.borrow().get(&(node, port)).copied();
-        if let Some(conn) = known.filter(|conn| self.io.borrow().connections.contains_key(conn)) {
+        if let Some(conn) = known.filter(|conn| !self.io.borrow().is_closed(*conn)) {
             return Ok(conn);
         }
         let deadline = self.now().after(self.timeout);
         for _ in 0..CONNECT_ATTEMPTS {
-            let conn = ConnId(self.io.borrow_mut().next_id());
-            self.io.borrow_mut().connections.insert(conn, false);
-            self.io.borrow_mut().out.push_back(FromClient::Connect {
-                conn,
-                to: Address { host: format!("node-{node}"), port },
-            });
-            let is_open = |io: &mut Io| {
-                io.connections.get(&conn).map_or(Some(false), |is_open| is_open.then_some(true))
-            };
-            if self.wait(deadline, is_open).await == Some(true) {
+            let conn = self.open(Address { host: format!("node-{node}"), port });
+            if self.await_established(conn, deadline).await {
                 self.connections.borrow_mut().insert((node, port), conn);
                 return Ok(conn);
             }
             self.close(conn);
         }
         Err(format!("cannot connect to node {node}"))
+    }
+
+    fn open(&self, to: Address) -> ConnId {
+        let io = &mut *self.io.borrow_mut();
+        let conn = ConnId(io.next_id());
+        io.connections.insert(conn, false);
+        io.out.push_back(FromClient::Connect { conn, to });
+        conn
+    }
+
+    async fn await_established(&self, conn: ConnId, deadline: Instant) -> bool {
+        let is_open = |io: &mut Io| {
+            io.connections.get(&conn).map_or(Some(false), |is_open| is_open.then_some(true))
+        };
+        self.wait(deadline, is_open).await == Some(true)
     }
 
     fn close(&self, conn: ConnId) {

@@ -1,25 +1,15 @@
 //! Single requests that several scripts need. Each names one partition, and fails on an error code
 //! unless it returns it.
 
+use super::requests::{self, BROKER, GROUP, NO_EPOCH, TOPIC, first};
 use super::{Outcome, Script};
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use klamm_protocol::wire::api::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponseTopic,
-};
+use klamm_protocol::wire::api::metadata::MetadataResponseTopic;
 use klamm_protocol::wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -31,8 +21,6 @@ use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Payload};
 use std::fmt::Debug;
-
-const GROUP_RESOURCE: i8 = 32;
 
 /// A topic's name and a partition index.
 type Partition<'a> = (&'a str, i32);
@@ -77,25 +65,13 @@ pub(crate) fn produce_request(
     ProduceRequest { transactional_id: None, acks, timeout_ms: 4_000, topic_data }
 }
 
-fn first<T>(api: &str, mut items: impl Iterator<Item = T>) -> Outcome<T> {
-    items.next().ok_or_else(|| format!("the {api} response is empty"))
-}
-
 impl Script {
     pub(crate) async fn describe_topic(
         &self,
         node: u32,
         topic: &str,
     ) -> Outcome<MetadataResponseTopic> {
-        let topics =
-            Some(vec![MetadataRequestTopic { name: Some(topic.to_owned()), ..Default::default() }]);
-        let response = self
-            .call(
-                node,
-                MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() },
-            )
-            .await?;
-        first("Metadata", response.topics.into_iter())
+        first("Metadata", self.call(node, requests::metadata(topic)).await?.topics)
     }
 
     /// The leader that `node` knows.
@@ -130,14 +106,7 @@ impl Script {
         node: u32,
         request: ProduceRequest,
     ) -> Outcome<PartitionProduceResponse> {
-        first(
-            "Produce",
-            self.call(node, request)
-                .await?
-                .responses
-                .into_iter()
-                .flat_map(|topic| topic.partition_responses),
-        )
+        requests::first_produced(self.call(node, request).await?)
     }
 
     pub(crate) async fn produce(
@@ -178,10 +147,9 @@ impl Script {
     ) -> Outcome<(PartitionData, Vec<Batch>)> {
         let response = self.call(node, request).await?;
         require_ok("Fetch", response.error_code)?;
-        let data =
-            first("Fetch", response.responses.into_iter().flat_map(|topic| topic.partitions))?;
-        let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        Ok((data, Batch::readable(&bytes).0))
+        let data = requests::first_fetched(response)?;
+        let (batches, _) = Batch::readable(&requests::fetched_bytes(&data));
+        Ok((data, batches))
     }
 
     /// With the time -1, the high watermark; with -2, the log start offset.
@@ -191,21 +159,8 @@ impl Script {
         (topic, index): Partition<'_>,
         time: i64,
     ) -> Outcome<Offset> {
-        let partitions = vec![ListOffsetsPartition {
-            partition_index: PartitionIndex(index),
-            timestamp: Timestamp(time),
-            ..Default::default()
-        }];
-        let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-        let request = ListOffsetsRequest {
-            replica_id: klamm_protocol::id::BrokerId(-1),
-            topics,
-            ..Default::default()
-        };
-        let listed = first(
-            "ListOffsets",
-            self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions),
-        )?;
+        let request = requests::list_offsets([(topic.to_owned(), index)], time, NO_EPOCH);
+        let listed = requests::first_listed(self.call(node, request).await?)?;
         require_ok("ListOffsets", listed.error_code).map(|()| listed.offset)
     }
 
@@ -262,39 +217,15 @@ impl Script {
         group: &str,
         configs: &[(&str, &str)],
     ) -> Outcome {
-        let resource_type = GROUP_RESOURCE;
-        let resource_name = group.to_owned();
-        let resources = vec![DescribeConfigsResource {
-            resource_type,
-            resource_name: resource_name.clone(),
-            configuration_keys: None,
-        }];
-        let results = self
-            .call(node, DescribeConfigsRequest { resources, ..Default::default() })
-            .await?
-            .results;
+        let request = requests::describe_configs((GROUP, group), None);
+        let results = self.call(node, request).await?.results;
         let known = || results.iter().flat_map(|it| &it.configs);
         let is_set = configs.iter().all(|&(name, value)| {
             known().any(|it| it.name == name && it.value.as_deref() == Some(value))
         });
         if !is_set {
-            let config = |&(name, value): &(&str, &str)| AlterableConfig {
-                name: name.into(),
-                config_operation: 0,
-                value: Some(value.into()),
-            };
-            let resources = vec![AlterConfigsResource {
-                resource_type,
-                resource_name,
-                configs: configs.iter().map(config).collect(),
-            }];
-            let response = self
-                .call(node, IncrementalAlterConfigsRequest { resources, validate_only: false })
-                .await?;
-            response
-                .responses
-                .iter()
-                .try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))?;
+            let configs: Vec<_> = configs.iter().map(|&(key, value)| (key, Some(value))).collect();
+            self.configure(node, (GROUP, group), &configs).await?;
         }
         require("the group's configs are set", is_set, true)
     }
@@ -306,12 +237,12 @@ impl Script {
         key: &str,
         value: String,
     ) -> Outcome {
-        self.configure(node, (2, topic), key, Some(value)).await
+        self.configure(node, (TOPIC, topic), &[(key, Some(&value))]).await
     }
 
     /// Sets a default for all brokers.
     pub(crate) async fn configure_cluster(&self, node: u32, key: &str, value: String) -> Outcome {
-        self.configure(node, (4, ""), key, Some(value)).await
+        self.configure(node, (BROKER, ""), &[(key, Some(&value))]).await
     }
 
     /// Sets or deletes a config of one broker.
@@ -321,27 +252,18 @@ impl Script {
         key: &str,
         value: Option<&str>,
     ) -> Outcome {
-        self.configure(node, (4, &node.to_string()), key, value.map(str::to_owned)).await
+        self.configure(node, (BROKER, &node.to_string()), &[(key, value)]).await
     }
 
     async fn configure(
         &self,
         node: u32,
-        (resource_type, name): (i8, &str),
-        key: &str,
-        value: Option<String>,
+        resource: (i8, &str),
+        configs: &[(&str, Option<&str>)],
     ) -> Outcome {
-        let config_operation = value.is_none().into();
-        let configs = vec![AlterableConfig { name: key.to_owned(), config_operation, value }];
-        let resources =
-            vec![AlterConfigsResource { resource_type, resource_name: name.to_owned(), configs }];
-        let response = self
-            .call(node, IncrementalAlterConfigsRequest { resources, validate_only: false })
-            .await?;
-        require_ok(
-            "IncrementalAlterConfigs",
-            first("IncrementalAlterConfigs", response.responses.into_iter())?.error_code,
-        )
+        let request = requests::alter_configs(vec![requests::config_changes(resource, configs)]);
+        let result = first("IncrementalAlterConfigs", self.call(node, request).await?.responses)?;
+        require_ok("IncrementalAlterConfigs", result.error_code)
     }
 }
 

@@ -1,23 +1,22 @@
 //! An administrator who adds and removes ACLs, SCRAM credentials and quotas at random.
 
-use super::{pick, salted_password};
+use super::salted_password;
 use crate::plan::Plan;
 use crate::plan::security::{
     CLIENT_RANGE, FIRST_CONTROLLER_USER, FIRST_USER, SecurityKnobs, TOPICS, USERS,
 };
 use crate::random::Random as _;
-use crate::workload::SharedState;
-use crate::workload::connection::Connection;
-use crate::workload::task::Task;
+use crate::workload::pick;
+use crate::workload::script::Client;
 use crate::world::actor::first_error;
 use klamm_metadata::security::acl::{
     EVERYONE, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
 use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, USER};
 use klamm_metadata::security::scram::Scram;
+use klamm_protocol::Request;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::api::alter_client_quotas::{
     AlterClientQuotasRequest, EntityData, EntryData, OpData,
 };
@@ -27,7 +26,6 @@ use klamm_protocol::wire::api::alter_user_scram_credentials::{
 use klamm_protocol::wire::api::create_acls::{AclCreation, CreateAclsRequest};
 use klamm_protocol::wire::api::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use klamm_protocol::wire::value::Float64;
-use klamm_protocol::{Request, Response};
 
 /// Create is never allowed.
 const OPERATIONS: [Operation; 5] = [
@@ -38,31 +36,33 @@ const OPERATIONS: [Operation; 5] = [
     Operation::ALTER_CONFIGS,
 ];
 
-pub(super) struct Admin {
+pub(super) async fn run(mut client: Client, plan: Plan, knobs: SecurityKnobs) {
+    let rng = rng::stream(plan.seed, "security admin");
+    let mut admin = Admin { knobs, shared_topic: plan.topic_of_users(), rng, changes: 0 };
+    while client.turn(knobs.think.mul_f64(admin.rng.random_range(0.05..0.6))).await {
+        let request = admin.change();
+        admin.changes += 1;
+        let version = *request.api().versions().end();
+        let Ok(response) = client.exchange(version, request).await else { continue };
+        let code = first_error(version, &response);
+        // A controller without an authorizer rejects the first ACL, because it would have to stop
+        // after applying it.
+        let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND
+            || (code == ErrorCode::SECURITY_DISABLED && plan.drops_authorizer());
+        if !(code.is_none() || code.is_retriable() || is_expected) {
+            client.violation(format!("security: a change by a super user failed with {code}"));
+        }
+    }
+}
+
+struct Admin {
     knobs: SecurityKnobs,
     shared_topic: &'static str,
-    shared: SharedState,
     rng: Rng,
-    next: Instant,
     changes: u32,
-    /// A controller without an authorizer rejects the first ACL, because it would have to stop
-    /// after applying it.
-    may_lack_authorizer: bool,
 }
 
 impl Admin {
-    pub(super) fn new(plan: &Plan, knobs: SecurityKnobs, shared: SharedState) -> Self {
-        Self {
-            knobs,
-            shared_topic: plan.topic_of_users(),
-            shared,
-            rng: rng::stream(plan.seed, "security admin"),
-            next: Instant::default(),
-            changes: 0,
-            may_lack_authorizer: plan.drops_authorizer(),
-        }
-    }
-
     fn acl(&mut self) -> AclCreation {
         let rng = &mut self.rng;
         let (pattern, name) = match rng.random_range(0..6) {
@@ -168,31 +168,6 @@ impl Admin {
             3 | 4 => self.quota(user),
             5..=7 => DeleteAclsRequest { filters: vec![self.filter()] }.into(),
             _ => CreateAclsRequest { creations: (0..4).map(|_| self.acl()).collect() }.into(),
-        }
-    }
-}
-
-impl Task for Admin {
-    fn next(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(self.next)
-    }
-
-    fn send_request(&mut self, now: Now, connection: &mut Connection) {
-        self.next = now.at.after(self.knobs.think.mul_f64(self.rng.random_range(0.05..0.6)));
-        let request = self.change();
-        self.changes += 1;
-        connection.send_request(now, *request.api().versions().end(), request);
-    }
-
-    fn on_response(&mut self, _: Now, _: &mut Connection, response: &Response) {
-        let code = first_error(*response.api().versions().end(), response);
-        let is_expected = code == ErrorCode::RESOURCE_NOT_FOUND
-            || (code == ErrorCode::SECURITY_DISABLED && self.may_lack_authorizer);
-        if !(code.is_none() || code.is_retriable() || is_expected) {
-            self.shared
-                .borrow_mut()
-                .violations
-                .push(format!("security: a change by a super user failed with {code}"));
         }
     }
 }

@@ -8,17 +8,13 @@ mod admin;
 mod user;
 
 use super::SharedState;
+use super::script::Client;
 use crate::plan::Plan;
 use crate::plan::controller_endpoint;
 use crate::plan::security::{ADMIN, FIRST_CONTROLLER_USER, FIRST_USER, SASL_PORT};
-use crate::random::Random as _;
-use crate::workload::task::TaskClient;
-use crate::world::actor::{Actor, ClientId};
-use admin::Admin;
+use crate::world::actor::{BoxedActor, ClientId};
 use klamm_metadata::security::Secret;
 use klamm_protocol::address::Address;
-use klamm_protocol::rng::Rng;
-use user::User;
 
 /// Stands in for the hash of a password, which would take milliseconds. Each password has its own
 /// salt.
@@ -26,15 +22,11 @@ fn salted_password(salt: &[u8]) -> Secret {
     Secret::new(salt.repeat(32 / salt.len()))
 }
 
-fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[rng.random_range(0..choices.len())]
-}
-
 pub(crate) fn clients(
     plan: &Plan,
     at: &[Address],
     shared: &SharedState,
-) -> Vec<(ClientId, Box<dyn Actor>)> {
+) -> Vec<(ClientId, BoxedActor)> {
     let Some(knobs) = plan.security else { return Vec::new() };
     let with_sasl: Vec<Address> =
         at.iter().map(|at| Address { port: SASL_PORT, ..at.clone() }).collect();
@@ -46,13 +38,11 @@ pub(crate) fn clients(
     let of_brokers = (FIRST_USER..FIRST_CONTROLLER_USER).map(|id| (id, with_sasl.clone()));
     let users =
         of_brokers.chain((FIRST_CONTROLLER_USER..).zip(controllers.map(|address| vec![address])));
-    let mut clients: Vec<(ClientId, Box<dyn Actor>)> = Vec::new();
-    clients.push((
-        ClientId(ADMIN),
-        Box::new(TaskClient::new(at.to_vec(), Admin::new(plan, knobs, shared.clone()))),
-    ));
+    let admin = Client::actor(at, shared, |it| admin::run(it, plan.clone(), knobs));
+    let mut clients = vec![(ClientId(ADMIN), admin)];
     for (id, at) in users {
-        clients.push((ClientId(id), Box::new(User::new(id, at, plan, knobs, shared.clone()))));
+        let user = Client::actor(&at, shared, |it| user::run(it, plan.clone(), knobs, id));
+        clients.push((ClientId(id), user));
     }
     clients
 }

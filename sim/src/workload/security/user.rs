@@ -3,33 +3,25 @@
 //! It checks that a wrong password fails, that an expired session is not served, that a throttle
 //! time is enforced, and that a forwarded request is authorized as the original user.
 
-use super::{pick, salted_password};
+use super::salted_password;
 use crate::plan::Plan;
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
-use crate::workload::SharedState;
-use crate::workload::connection::{Connection, ConnectionEvent};
-use crate::workload::sessions;
-use crate::world::actor::{Actor, FromClient, ToClient};
+use crate::workload::script::requests::{self, TOPIC};
+use crate::workload::script::{Api, Client, Outcome, produce_request};
+use crate::workload::{pick, sessions};
 use klamm_metadata::security::Secret;
-use klamm_metadata::security::sasl::{Client, Login, Mechanism};
+use klamm_metadata::security::sasl::{self, Login, Mechanism};
 use klamm_metadata::security::scram::Scram;
-use klamm_protocol::address::Address;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::time::{Instant, Now};
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
-use klamm_protocol::wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::create_topics::CreateTopicsRequest;
+use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use klamm_protocol::wire::api::sasl_handshake::SaslHandshakeRequest;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
-use klamm_protocol::{Request, Response};
 use std::time::Duration;
 
 const MECHANISM: Mechanism = Mechanism::Scram(Scram::Sha256);
@@ -37,269 +29,168 @@ const THINK_MAX: Duration = Duration::from_millis(600);
 /// The maximum ratio between the rates of a node's clock and the client's.
 const DRIFT: f64 = 1.1;
 
-enum Session {
-    /// A certificate identifies the user.
-    NotNeeded,
-    None,
-    Starting {
-        client: Client,
-        message: Secret,
-        has_right_password: bool,
-        has_sent_handshake: bool,
-    },
-    /// The server's timer began no later than the client's.
-    Started {
-        since: Instant,
-        lifetime: Duration,
-    },
+/// A SASL session. The server's timer began no later than the client's.
+#[derive(Clone, Copy)]
+struct Session {
+    since: Instant,
+    lifetime: Duration,
 }
 
-pub(super) struct User {
+pub(super) async fn run(client: Client, plan: Plan, knobs: SecurityKnobs, id: u32) {
+    let mut rng = rng::stream(plan.seed, &format!("user {id}"));
+    let topics = TOPICS.into_iter().chain([plan.topic_of_users()]);
+    let partitions = topics.map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
+    let mut user = User {
+        name: user_of(id).expect("it is one of the users"),
+        has_certificate: id >= FIRST_CONTROLLER_USER,
+        knobs,
+        client,
+        fetches: sessions::Session::new(partitions.collect(), &mut rng),
+        rng,
+        session: None,
+        throttled_until: Instant::default(),
+    };
+    while user.use_connection().await.is_err() {}
+}
+
+struct User {
     name: &'static str,
+    /// Such a user connects to a controller, and does not log in.
+    has_certificate: bool,
     knobs: SecurityKnobs,
-    shared: SharedState,
+    client: Client,
     rng: Rng,
-    connection: Connection,
-    session: Session,
+    session: Option<Session>,
     fetches: sessions::Session,
-    next: Instant,
-    /// When the last request was sent.
-    sent: Instant,
     /// No further response may arrive before this time.
     throttled_until: Instant,
 }
 
 impl User {
-    pub(super) fn new(
-        id: u32,
-        at: Vec<Address>,
-        plan: &Plan,
-        knobs: SecurityKnobs,
-        shared: SharedState,
-    ) -> Self {
-        let name = user_of(id).expect("it is one of the users");
-        let mut rng = rng::stream(plan.seed, &format!("user {id}"));
-        let session = if id >= FIRST_CONTROLLER_USER { Session::NotNeeded } else { Session::None };
-        let zero = Instant::default();
-        let partitions = TOPICS
-            .into_iter()
-            .chain([plan.topic_of_users()])
-            .map(|topic| (topic.to_owned(), Uuid::ZERO, PartitionIndex(0)));
-        let fetches = sessions::Session::new(partitions.collect(), &mut rng);
-        Self {
-            name,
-            knobs,
-            shared,
-            rng,
-            connection: Connection::new(at),
-            session,
-            fetches,
-            next: zero,
-            sent: zero,
-            throttled_until: zero,
-        }
-    }
-
-    fn violation(&self, what: &str) {
-        self.shared.borrow_mut().violations.push(format!("security: {what} [user {}]", self.name));
-    }
-
-    fn send_request(&mut self, now: Now) {
-        self.sent = now.at;
-        let must_log_in = match self.session {
-            Session::NotNeeded => false,
-            Session::None => true,
-            // Occasionally lets the session expire.
-            Session::Started { since, lifetime } => {
-                now.at >= since.after(lifetime / 2) && self.rng.random_ratio(1, 6)
+    /// Sends requests until the run is draining. Fails when the connection does.
+    async fn use_connection(&mut self) -> Outcome {
+        self.client.connect().await?;
+        (self.session, self.throttled_until) = (None, self.client.now());
+        loop {
+            self.client.idle_until(self.client.next_turn()).await?;
+            if self.client.is_draining() {
+                return Ok(());
             }
-            Session::Starting { .. } => return self.continue_login(now),
-        };
-        if must_log_in {
-            let login = Login {
-                mechanism: MECHANISM,
-                user: self.name.to_owned(),
-                secret: Secret::default(),
-            };
-            let (client, message) = Client::start(login, self.rng.random());
-            self.session = Session::Starting {
-                client,
-                message,
-                has_right_password: self.rng.random_ratio(5, 6),
-                has_sent_handshake: false,
-            };
-            return self.continue_login(now);
+            if self.must_log_in() {
+                self.log_in().await?;
+            } else {
+                self.client.delay_turn(THINK_MAX.mul_f64(self.rng.random()));
+                self.try_operation().await?;
+            }
         }
-        self.next = now.at.after(THINK_MAX.mul_f64(self.rng.random()));
-        let (version, request) = self.operation(now);
-        self.connection.send_request(now, version, request);
     }
 
-    fn continue_login(&mut self, now: Now) {
-        let Session::Starting { message, has_sent_handshake, .. } = &mut self.session else {
-            return;
-        };
-        let request: Request = if std::mem::replace(has_sent_handshake, true) {
-            SaslAuthenticateRequest { auth_bytes: message.expose().to_vec().into() }.into()
-        } else {
-            SaslHandshakeRequest { mechanism: MECHANISM.name().to_owned() }.into()
-        };
-        self.connection.send_request(now, 1, request);
+    fn must_log_in(&mut self) -> bool {
+        let Some(Session { since, lifetime }) = self.session else { return !self.has_certificate };
+        // Occasionally lets the session expire.
+        self.client.now() >= since.after(lifetime / 2) && self.rng.random_ratio(1, 6)
     }
 
-    fn operation(&mut self, now: Now) -> (i16, Request) {
-        let name = pick(&mut self.rng, &TOPICS).to_owned();
-        match if matches!(self.session, Session::NotNeeded) {
-            0
-        } else {
-            self.rng.random_range(0..8)
-        } {
+    async fn log_in(&mut self) -> Outcome {
+        self.session = None;
+        let login =
+            Login { mechanism: MECHANISM, user: self.name.into(), secret: Secret::default() };
+        let (mut scram, mut message) = sasl::Client::start(login, self.rng.random());
+        let has_right_password = self.rng.random_ratio(5, 6);
+        self.call(1, SaslHandshakeRequest { mechanism: MECHANISM.name().to_owned() }).await?;
+        loop {
+            let auth_bytes = message.expose().to_vec().into();
+            let response = self.call(1, SaslAuthenticateRequest { auth_bytes }).await?;
+            if !response.error_code.is_none() {
+                // The server closes the connection.
+                self.client.delay_turn(THINK_MAX);
+                return Ok(());
+            }
+            match scram.step_with(&response.auth_bytes, |_, _, salt, _| {
+                salted_password(if has_right_password { salt } else { b"typo" })
+            }) {
+                Ok(Some(next)) => message = next,
+                Ok(None) if has_right_password => {
+                    let lifetime =
+                        Duration::from_millis(response.session_lifetime_ms.unsigned_abs());
+                    self.session = Some(Session { since: self.client.now(), lifetime });
+                    return Ok(());
+                }
+                Ok(None) | Err(_) => {
+                    self.violation(
+                        "a login was accepted with a wrong password, or without the server's proof",
+                    );
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    async fn try_operation(&mut self) -> Outcome {
+        let (topic, sent) = (pick(&mut self.rng, &TOPICS), self.client.now());
+        let operation = if self.has_certificate { 0 } else { self.rng.random_range(0..8) };
+        let throttle_ms = match operation {
             0 => {
-                let resources = vec![DescribeConfigsResource {
-                    resource_type: 2,
-                    resource_name: name,
-                    configuration_keys: None,
-                }];
-                (4, DescribeConfigsRequest { resources, ..Default::default() }.into())
+                return self
+                    .call(4, requests::describe_configs((TOPIC, topic), None))
+                    .await
+                    .map(drop);
             }
-            1 => {
-                let topics =
-                    Some(vec![MetadataRequestTopic { name: Some(name), ..Default::default() }]);
-                (
-                    12,
-                    MetadataRequest {
-                        topics,
-                        allow_auto_topic_creation: false,
-                        ..Default::default()
-                    }
-                    .into(),
-                )
-            }
-            2 | 6 | 7 => self.fetches.request(&mut self.rng),
-            3 if !self.knobs.allows_by_default => {
-                let topics = vec![CreatableTopic {
-                    name,
-                    num_partitions: 1,
-                    replication_factor: 1,
-                    ..Default::default()
-                }];
-                (7, CreateTopicsRequest { topics, timeout_ms: 3_000, validate_only: true }.into())
-            }
-            _ => {
-                let mut batch = BatchBuilder::new(Compression::None, None);
-                batch.push(
-                    now.wall,
-                    &Payload { key: None, value: Some("secret".into()), headers: Vec::new() },
-                );
-                let batch = batch.finish(Identity::NONE);
-                assert_eq!(batch.header().bytes as usize, BATCH_BYTES);
-                let records = Some(batch.pieces().cloned().collect());
-                let partition_data =
-                    vec![PartitionProduceData { index: PartitionIndex(0), records }];
-                let topic_data =
-                    vec![TopicProduceData { name, partition_data, ..Default::default() }];
-                (
-                    11,
-                    ProduceRequest {
-                        transactional_id: None,
-                        acks: 1,
-                        timeout_ms: 3_000,
-                        topic_data,
-                    }
-                    .into(),
-                )
-            }
-        }
+            1 => return self.call(12, requests::metadata(topic)).await.map(drop),
+            3 if !self.knobs.allows_by_default => return self.create(topic).await,
+            2 | 6 | 7 => self.fetch().await?,
+            _ => self.produce(topic).await?,
+        };
+        let throttle = Duration::from_millis(throttle_ms.unsigned_abs().into());
+        self.throttled_until = sent.after(throttle.div_f64(DRIFT));
+        Ok(())
     }
 
-    fn on_response(&mut self, now: Now, response: &Response) {
-        if now.at < self.throttled_until {
+    async fn create(&mut self, topic: &str) -> Outcome {
+        let topics = vec![requests::new_topic(topic, 1, 1, &[])];
+        let request = CreateTopicsRequest { topics, timeout_ms: 3_000, validate_only: true };
+        if self.call(7, request).await?.topics.iter().any(|topic| topic.error_code.is_none()) {
+            self.violation("a topic could be created without the permission");
+        }
+        Ok(())
+    }
+
+    /// Returns the throttle time in ms.
+    async fn fetch(&mut self) -> Outcome<i32> {
+        let (version, request) = self.fetches.request(&mut self.rng);
+        let response = self.call(version, request).await?;
+        self.fetches.on_response(&response);
+        Ok(response.throttle_time_ms)
+    }
+
+    /// Returns the throttle time in ms.
+    async fn produce(&mut self, topic: &str) -> Outcome<i32> {
+        let payload = Payload { key: None, value: Some("secret".into()), headers: Vec::new() };
+        let mut batch = BatchBuilder::new(Compression::None, None);
+        batch.push(self.client.wall(), &payload);
+        let batch = batch.finish(Identity::NONE);
+        assert_eq!(batch.header().bytes as usize, BATCH_BYTES);
+        let request =
+            ProduceRequest { timeout_ms: 3_000, ..produce_request((topic, 0), 1, &batch) };
+        Ok(self.call(11, request).await?.throttle_time_ms)
+    }
+
+    /// Also checks that the node may respond at this time.
+    async fn call<A: Api>(&mut self, version: i16, request: A) -> Outcome<A::Response> {
+        let sent = self.client.now();
+        let response = self.client.call_with_version(version, request).await?;
+        if self.client.now() < self.throttled_until {
             self.violation(
                 "a request was answered before the throttle time of the previous one had passed",
             );
         }
-        match self.session {
-            Session::Starting { .. } => return self.on_login_response(now, response),
-            Session::Started { since, lifetime }
-                if self.sent > since.after(lifetime.mul_f64(DRIFT)) =>
-            {
-                self.violation("a request was answered after its SASL session had expired");
-            }
-            Session::NotNeeded | Session::None | Session::Started { .. } => {}
+        if self.session.is_some_and(|it| sent > it.since.after(it.lifetime.mul_f64(DRIFT))) {
+            self.violation("a request was answered after its SASL session had expired");
         }
-        let throttled_until = |ms: i32| {
-            self.sent.after(Duration::from_millis(ms.unsigned_abs().into()).div_f64(DRIFT))
-        };
-        if let Response::Produce(response) = response {
-            self.throttled_until = throttled_until(response.throttle_time_ms);
-        } else if let Response::Fetch(response) = response {
-            self.throttled_until = throttled_until(response.throttle_time_ms);
-            self.fetches.on_response(response);
-        } else if let Response::CreateTopics(response) = response
-            && response.topics.iter().any(|topic| topic.error_code.is_none())
-        {
-            self.violation("a topic could be created without the permission");
-        }
+        Ok(response)
     }
 
-    fn on_login_response(&mut self, now: Now, response: &Response) {
-        let Session::Starting { client, message, has_right_password, .. } = &mut self.session
-        else {
-            return;
-        };
-        let Response::SaslAuthenticate(response) = response else { return };
-        if response.error_code != ErrorCode::NONE {
-            // The server closes the connection.
-            self.session = Session::None;
-            self.next = now.at.after(THINK_MAX);
-            return;
-        }
-        let has_right_password = *has_right_password;
-        match client.step_with(&response.auth_bytes, |_, _, salt, _| {
-            salted_password(if has_right_password { salt } else { b"typo" })
-        }) {
-            Ok(Some(next)) => *message = next,
-            Ok(None) if has_right_password => {
-                let lifetime = Duration::from_millis(response.session_lifetime_ms.unsigned_abs());
-                self.session = Session::Started { since: now.at, lifetime };
-            }
-            Ok(None) | Err(_) => {
-                self.session = Session::None;
-                self.violation(
-                    "a login was accepted with a wrong password, or without the server's proof",
-                );
-            }
-        }
-    }
-
-    fn due(&self) -> Option<Instant> {
-        (!self.shared.borrow().draining).then_some(self.next)
-    }
-}
-
-impl Actor for User {
-    fn handle(&mut self, now: Now, input: ToClient) {
-        match self.connection.handle(now, input) {
-            ConnectionEvent::Response(response) => self.on_response(now, &response),
-            ConnectionEvent::Ready if !matches!(self.session, Session::NotNeeded) => {
-                (self.session, self.throttled_until) = (Session::None, now.at)
-            }
-            ConnectionEvent::Ready | ConnectionEvent::Nothing | ConnectionEvent::RequestLost => {}
-        }
-        if self.connection.is_ready() && self.due().is_some_and(|at| at <= now.at) {
-            self.send_request(now);
-        }
-    }
-
-    fn poll(&mut self) -> Option<FromClient> {
-        self.connection.poll()
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        if self.connection.is_ready() {
-            self.due()
-        } else {
-            self.due().and(self.connection.deadline())
-        }
+    fn violation(&self, what: &str) {
+        self.client.violation(format!("security: {what} [user {}]", self.name));
     }
 }
