@@ -112,6 +112,9 @@ pub(crate) struct Consumer {
     is_assigned: bool,
     /// The records that it has abandoned in its session with that leader.
     locks: Vec<Lock>,
+    /// Whether it abandons a new record whenever it has no such lock, and continues its session
+    /// while it has one. The other member of its topic then finds a lock that expires too early.
+    keeps_locks: bool,
 }
 
 impl Consumer {
@@ -131,6 +134,7 @@ impl Consumer {
             leader: None,
             is_assigned: false,
             locks: Vec::new(),
+            keeps_locks: knobs.renews && id >= FIRST_CLIENT + TOPICS.len() as u32,
         }
     }
 
@@ -141,11 +145,13 @@ impl Consumer {
     /// Fetches once, and acknowledges. If it `is_erratic`, it also releases, rejects and abandons
     /// records.
     pub(crate) async fn poll(&mut self, is_erratic: bool) -> Outcome {
-        let mut locks =
-            if self.leader.is_some() { std::mem::take(&mut self.locks) } else { Vec::new() };
+        let mut locks = std::mem::take(&mut self.locks);
         let (node, epoch) = match self.leader.take() {
             Some(leader) => leader,
-            None => self.find_leader().await?,
+            None => {
+                locks.clear();
+                self.find_leader().await?
+            }
         };
         let Self { script, topic, rng, member: Some(member), .. } = self else {
             unreachable!("`find_leader` has created it")
@@ -167,8 +173,9 @@ impl Consumer {
         let received = script.now();
         let earlier = locks.len();
         let mut acks = Vec::new();
-        for (offset, _) in fetched? {
-            match choose_ack(rng, is_erratic) {
+        for (offset, count) in fetched? {
+            let needs_lock = is_erratic && self.keeps_locks && locks.is_empty() && count == 1;
+            match choose_ack(rng, is_erratic).filter(|_| !needs_lock) {
                 Some(ack) => acks.push((offset, ack)),
                 None => locks.push(Lock {
                     offset,
@@ -184,12 +191,11 @@ impl Consumer {
             .filter(|(_, ack)| *ack != Ack::Release)
             .map(|(offset, _)| *offset)
             .collect();
+        let may_end_session = !self.keeps_locks || locks.is_empty();
         if !acks.is_empty() {
             shared.borrow_mut().share.on_acknowledged(topic, &acks);
-            require_ok(
-                "ShareAcknowledge",
-                member.acknowledge(&acks, is_erratic && rng.random_ratio(1, 10)).await?,
-            )?;
+            let closes = is_erratic && may_end_session && rng.random_ratio(1, 10);
+            require_ok("ShareAcknowledge", member.acknowledge(&acks, closes).await?)?;
         }
         // The node's current epoch is at least the one in which it accepted the acknowledgements.
         let (leader, latest) = script.leader(node, (topic, 0)).await?;
@@ -208,7 +214,7 @@ impl Consumer {
             }
             self.locks = locks.into_iter().filter(|lock| sent < lock.until).collect();
         }
-        self.is_assigned &= !rng.random_ratio(1, 20);
+        self.is_assigned &= !(may_end_session && rng.random_ratio(1, 20));
         self.leader = (leader == node && self.is_assigned && member.has_session(node))
             .then_some((node, latest));
         if self.knobs.renews && self.leader.is_some() {
