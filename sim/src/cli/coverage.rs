@@ -131,6 +131,14 @@ mod tests {
     }
 
     #[test]
+    fn operators_wait_only_for_probes_that_exist() {
+        let known = named("probe", PRODUCT).unwrap();
+        for state in crate::cluster::mesh::transient_states::TRANSIENT_STATES {
+            assert!(known.contains_key(state), "{state}");
+        }
+    }
+
+    #[test]
     fn tests_cover_only_probes_that_exist() {
         let (_, covered) = all_and_covered_probes().unwrap_or_else(|why| panic!("{why:#}"));
         assert_eq!(

@@ -422,17 +422,17 @@ fn operators(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId
         let unclean =
             if may_lose_non_idempotent(plan) { non_idempotent_keys(plan) } else { Vec::new() };
         let main = |it| trim::run(it, keys(plan), unclean, every, plan.seed);
-        all.push((ClientId(601), Client::actor(at, shared, main)));
+        all.push(aimed(601, plan, at, shared, main));
     }
     if let Some(every) = plan.operator.map(Duration::from_nanos) {
         let main = |it| operator::run(it, plan.clone(), every);
-        all.push((ClientId(602), Client::actor(at, shared, main)));
+        all.push(aimed(602, plan, at, shared, main));
         let main = |it| topic_churn::run(it, plan.clone(), every);
-        all.push((ClientId(603), Client::actor(at, shared, main)));
+        all.push(aimed(603, plan, at, shared, main));
     }
     if let Some(every) = plan.reassign.map(Duration::from_nanos) {
         let main = |it| reassignments::run(it, plan.clone(), every);
-        all.push((ClientId(605), Client::actor(at, shared, main)));
+        all.push(aimed(605, plan, at, shared, main));
     }
     if let Some(knobs) = plan.quorum {
         for number in 0..=u32::from(knobs.rival) {
@@ -442,12 +442,12 @@ fn operators(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId
     }
     if let Some(every) = plan.min_isr_change_interval.map(Duration::from_nanos) {
         let main = |it| min_isr::run(it, plan.clone(), every);
-        all.push((ClientId(608), Client::actor(at, shared, main)));
+        all.push(aimed(608, plan, at, shared, main));
     }
     if let Some(every) = plan.move_dirs.map(Duration::from_nanos) {
         for (node, at) in (0..BROKERS_WITH_CLIENTS).zip(at) {
             let main = |it| dir_moves::run(it, plan.clone(), node, every);
-            all.push((ClientId(720 + node), Client::actor(slice::from_ref(at), shared, main)));
+            all.push(aimed(720 + node, plan, slice::from_ref(at), shared, main));
         }
     }
     if let Some(rate) = plan.throttle {
@@ -455,6 +455,18 @@ fn operators(plan: &Plan, at: &[Address], shared: &SharedState) -> Vec<(ClientId
         all.push((ClientId(740), Client::actor(at, shared, main)));
     }
     all
+}
+
+/// An operator that acts in transient states of the brokers, if the plan has that.
+fn aimed<F: Future<Output = ()> + 'static>(
+    id: u32,
+    plan: &Plan,
+    at: &[Address],
+    shared: &SharedState,
+    main: impl FnOnce(Client) -> F,
+) -> (ClientId, BoxedActor) {
+    let aim = plan.aims_operators.then(|| rng::stream(plan.seed, &format!("aim of client {id}")));
+    (ClientId(id), Client::actor(at, shared, |client| main(client.aimed(aim))))
 }
 
 /// Whether a client administers the cluster, as opposed to producing, consuming or checking

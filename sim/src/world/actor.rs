@@ -104,6 +104,11 @@ pub(crate) trait Actor {
     fn poll(&mut self) -> Option<FromClient>;
     /// When the next tick is due.
     fn deadline(&self) -> Option<Instant>;
+    /// A broker has entered the transient state with this index. Returns whether the client needs
+    /// a tick now. Only the mesh calls it.
+    fn on_transient_state(&mut self, _state: usize) -> bool {
+        false
+    }
 }
 
 pub(crate) type BoxedActor = Box<dyn Actor>;

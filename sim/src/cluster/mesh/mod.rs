@@ -9,6 +9,7 @@ mod net;
 mod nodes;
 mod proposals;
 mod swap;
+pub(crate) mod transient_states;
 mod triggered_crash;
 
 pub use garble::Garble;

@@ -3,6 +3,7 @@
 
 use super::Mesh;
 use super::swap::CLEANED;
+use super::transient_states::TRANSIENT_STATES;
 use klamm_protocol::Response;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::probe;
@@ -38,15 +39,20 @@ impl Mesh {
         self.host_mut(id).trigger = Some(crash);
     }
 
-    /// Checks whether the node has hit a probe that its trigger waits for.
+    /// Checks whether the node has hit a probe that its trigger or an operator waits for.
     pub(super) fn check_probe_trigger(&mut self, id: u32) {
         let host = self.host_mut(id);
         let waiting = host.trigger;
         let (mut found, mut cleans) = (false, false);
+        let mut states = Vec::new();
         probe::drain_recent(|probe| {
             found |= waiting.is_some_and(|crash| crash.waits_for(probe));
             cleans |= probe == CLEANED;
+            states.extend(TRANSIENT_STATES.iter().position(|state| *state == probe));
         });
+        for state in states {
+            self.on_transient_state(id, state);
+        }
         if found {
             self.trigger(id);
         }

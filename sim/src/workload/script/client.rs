@@ -1,11 +1,13 @@
 //! A script with one connection and one request at a time, which tries the nodes in turn.
 
-use super::{Api, NoResponse, Outcome, Script, ScriptActor};
+use super::{Api, Io, NoResponse, Outcome, Script, ScriptActor, Trigger};
+use crate::random::Random as _;
 use crate::workload::SharedState;
 use crate::world::actor::BoxedActor;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::ConnId;
+use klamm_protocol::rng::Rng;
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::{Request, Response};
 use std::time::Duration;
@@ -41,6 +43,8 @@ pub(crate) struct Client {
     /// The earliest time for the next connection attempt.
     connect_at: Instant,
     next_turn: Instant,
+    /// Chooses the transient states that it waits for, if it is [aimed](Self::aimed).
+    aim: Option<Rng>,
 }
 
 impl Client {
@@ -58,8 +62,16 @@ impl Client {
                 conn: None,
                 connect_at: Instant::default(),
                 next_turn: Instant::default(),
+                aim: None,
             })
         }))
+    }
+
+    /// With an `aim`, two in three turns begin early if a broker enters one of a random half of the
+    /// transient states. Later turns keep their times, so the rate of requests stays the same.
+    pub(crate) fn aimed(mut self, aim: Option<Rng>) -> Self {
+        self.aim = aim;
+        self
     }
 
     pub(crate) fn shared(&self) -> &SharedState {
@@ -101,8 +113,14 @@ impl Client {
     /// Waits until the next turn is due and a node is connected. The turn after that is due
     /// `interval` later. Returns false once the run is draining.
     pub(crate) async fn turn(&mut self, interval: Duration) -> bool {
+        if let Some(rng) = &mut self.aim
+            && rng.random_ratio(2, 3)
+        {
+            self.script.io.borrow_mut().trigger = Trigger::Armed(rng.random());
+        }
         self.wait_until(self.next_turn).await;
-        self.delay_turn(interval);
+        self.script.io.borrow_mut().trigger = Trigger::None;
+        self.next_turn = self.next_turn.max(self.now()).after(interval);
         !self.is_draining()
     }
 
@@ -130,10 +148,13 @@ impl Client {
     /// Waits until `at`. Fails as soon as the connection closes.
     pub(crate) async fn idle_until(&mut self, at: Instant) -> Outcome {
         let conn = self.conn.ok_or("there is no connection")?;
-        match self.script.wait(at, |io| io.is_closed(conn).then_some(())).await {
-            Some(()) => self.fail("the connection was lost"),
-            None => Ok(()),
+        let ends_early =
+            |io: &mut Io| (io.is_closed(conn) || io.trigger == Trigger::Fired).then_some(());
+        self.script.wait(at, ends_early).await;
+        if self.script.io.borrow().is_closed(conn) {
+            return self.fail("the connection was lost");
         }
+        Ok(())
     }
 
     // The connection.
@@ -231,5 +252,50 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::world::actor::{FromClient, ToClient, node_address};
+    use klamm_protocol::rng;
+    use klamm_protocol::time::Now;
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    /// The times in ms of 20 turns, a second apart, while all states are entered every 100 ms.
+    fn turns(aim: Option<Rng>) -> Vec<u64> {
+        let times = Rc::new(RefCell::new(Vec::new()));
+        let recorded = times.clone();
+        let mut actor =
+            Client::actor(&[node_address(1)], &SharedState::default(), async move |it| {
+                let mut client = it.aimed(aim);
+                while client.turn(Duration::from_secs(1)).await {
+                    recorded.borrow_mut().push(client.now().0 / 1_000_000);
+                }
+            });
+        let mut now = Now::default();
+        while times.borrow().len() < 20 {
+            for state in 0..64 {
+                actor.on_transient_state(state);
+            }
+            actor.handle(now, ToClient::Tick);
+            if let Some(FromClient::Connect { conn, .. }) = actor.poll() {
+                actor.handle(now, ToClient::Connected { conn });
+            }
+            now.at = now.at.after(Duration::from_millis(100));
+        }
+        times.take()
+    }
+
+    #[test]
+    fn an_aimed_client_takes_some_turns_early_and_the_others_on_time() {
+        let usual: Vec<u64> = (0..20).map(|turn| turn * 1_000).collect();
+        assert_eq!(turns(None), usual);
+        let aimed = turns(Some(rng::stream(1, "test")));
+        assert!(aimed.iter().zip(&usual).all(|(aimed, usual)| aimed <= usual), "{aimed:?}");
+        let early = aimed.iter().zip(&usual).filter(|(aimed, usual)| aimed < usual).count();
+        assert!((5..19).contains(&early), "{aimed:?}");
     }
 }

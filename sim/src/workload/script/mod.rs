@@ -39,10 +39,21 @@ const CONNECT_ATTEMPTS: u32 = 2;
 /// A result whose error is a description for the run's report.
 pub(crate) type Outcome<T = ()> = Result<T, String>;
 
+/// Whether a transient state of a broker ends the script's pause.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Trigger {
+    #[default]
+    None,
+    /// It has a bit for each state that does.
+    Armed(u64),
+    Fired,
+}
+
 #[derive(Default)]
 struct Io {
     now: Now,
     wake_at: Option<Instant>,
+    trigger: Trigger,
     out: VecDeque<FromClient>,
     last_id: u64,
     /// Whether each connection is established. Closed ones are removed.
@@ -282,6 +293,15 @@ impl Actor for ScriptActor {
 
     fn deadline(&self) -> Option<Instant> {
         self.io.borrow().wake_at
+    }
+
+    fn on_transient_state(&mut self, state: usize) -> bool {
+        let trigger = &mut self.io.borrow_mut().trigger;
+        let fires = matches!(*trigger, Trigger::Armed(states) if states & (1 << state) != 0);
+        if fires {
+            *trigger = Trigger::Fired;
+        }
+        fires
     }
 }
 
