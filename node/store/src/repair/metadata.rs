@@ -40,6 +40,19 @@ pub(super) struct Usable {
 }
 
 impl Parts {
+    fn add_segment(&mut self, base: Offset, batches: Vec<(Skipped, Batch)>) {
+        let mut next = base;
+        for (skipped, batch) in batches {
+            let header = *batch.header();
+            // This log has no gaps, so such a batch has a corrupt base offset.
+            if skipped == Skipped::Nothing && header.base_offset != next {
+                continue;
+            }
+            next = header.next_offset();
+            self.batches.insert((header.base_offset, header.leader_epoch), batch);
+        }
+    }
+
     /// Of the runs of batches that follow the snapshot, the one that ends in the latest epoch, and
     /// among those the longest.
     pub(super) fn usable(&self) -> io::Result<Usable> {
@@ -157,12 +170,7 @@ impl Directory {
             } else {
                 continue;
             };
-            parts.batches.extend(
-                found
-                    .batches
-                    .into_iter()
-                    .map(|(_, it)| ((it.header().base_offset, it.header().leader_epoch), it)),
-            );
+            parts.add_segment(base, found.batches);
         }
         Ok(parts)
     }
@@ -233,6 +241,16 @@ mod tests {
             usable(&[(0, 5, true), (1, 5, false), (2, 5, false), (1, 6, true)]),
             [(0, 5), (1, 6)]
         );
+    }
+
+    #[test]
+    fn a_batch_is_taken_after_a_gap_only_if_bytes_were_skipped() {
+        for (skipped, expected) in [(Skipped::Nothing, vec![4]), (Skipped::Unknown, vec![4, 7])] {
+            let batch = |base| super::super::empty_batch(Offset(base), LeaderEpoch(1));
+            let mut parts = Parts::default();
+            parts.add_segment(Offset(4), vec![(Skipped::Nothing, batch(4)), (skipped, batch(7))]);
+            assert_eq!(Vec::from_iter(parts.batches.keys().map(|(base, _)| base.0)), expected);
+        }
     }
 
     #[test]
