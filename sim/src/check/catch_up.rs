@@ -4,7 +4,7 @@
 //! This is checked at the append, whether or not the range held a tombstone. The state here
 //! survives restarts, as the broker's must.
 
-use super::Oracle;
+use super::Facts;
 use super::corruption::names_log;
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
@@ -47,9 +47,9 @@ impl CatchUp {
     }
 }
 
-impl Oracle {
+impl Facts {
     /// A node is about to append these batches to a compacted log.
-    pub(super) fn check_catch_up(
+    pub(super) fn continue_compacted_log(
         &mut self,
         node: u32,
         view: View<'_>,
@@ -57,14 +57,10 @@ impl Oracle {
         batches: &[Batch],
     ) -> Verdict {
         let id = partition.id;
-        let may_lose = self.may_lose(view.image(), id);
+        let may_lose = self.may_lose_by(view.image(), id);
         let committed = self.committed_high(id);
-        let deleted_below = self
-            .nodes
-            .values()
-            .filter_map(|node_state| Some(node_state.replicas.get(&id)?.known_from()))
-            .max()
-            .unwrap_or_default();
+        let replicas = self.nodes.values().filter_map(|state| state.replicas.get(&id));
+        let deleted_below = replicas.map(|it| it.known_from()).max().unwrap_or_default();
         let replica = self.node_mut(node).replicas.entry(id).or_default();
         let end = replica.content.last_key_value().map_or(Offset::ZERO, |(_, last)| last.next);
         let catch_up = &mut replica.catch_up;
@@ -83,10 +79,8 @@ impl Oracle {
         }
         let ends =
             std::iter::once(end).chain(batches.iter().map(|batch| batch.header().next_offset()));
-        let verdict = ends
-            .zip(batches)
-            .try_for_each(|(end, batch)| catch_up.check(end, follower.epoch, batch.header()));
-        verdict.map_err(|what| format!("{}: {what}", partition.folder()))
+        ends.zip(batches)
+            .try_for_each(|(end, batch)| catch_up.check(end, follower.epoch, batch.header()))
     }
 
     /// A follower that cannot read its leader's copy continues its own log, and logs an error.
@@ -108,8 +102,7 @@ mod tests {
 
     /// Whether a log that ends at `end` may append a batch of two offsets with this many records.
     fn accepts(catch_up: &CatchUp, end: i64, epoch: i32, (base, records): (i64, i32)) -> bool {
-        let any =
-            *keyed(&[("a", "1")]).content.values().next().unwrap().batch.as_ref().unwrap().header();
+        let any = *keyed(&[("a", "1")]).content.batches(..).next().unwrap().header();
         let header =
             BatchHeader { base_offset: Offset(base), last_offset_delta: 1, records, ..any };
         catch_up.check(Offset(end), LeaderEpoch(epoch), &header).is_ok()

@@ -4,14 +4,13 @@
 //! what was appended to it, minus what its own cleaner was allowed to remove, and
 //! `__consumer_offsets` must yield the same groups as the complete log.
 
-use super::Oracle;
+use super::Facts;
 use super::committed_log::CommittedLog;
 use super::replica::{Content, LogEntry, Replica};
 use crate::model::reference::records_of;
 use crate::world::disk::Disk;
 use bytes::Bytes;
 use klamm_coordinator::groups::Rebuilt;
-use klamm_core::broker::View;
 use klamm_explore::show;
 use klamm_log::log::Log;
 use klamm_log::log::clean::CleanOptions;
@@ -20,7 +19,7 @@ use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{BrokerId, LogId, Offset, PartitionIndex, ProducerId, Ticket};
+use klamm_protocol::id::{Offset, PartitionIndex, ProducerId};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::batch::Batch;
@@ -47,8 +46,6 @@ pub(super) struct Keys {
     cleaned_at: i64,
     /// No replica has been cleaned beyond this offset.
     cleaned_until: Offset,
-    /// The same for each node.
-    cleaned_by: SortedMap<u32, Offset>,
 }
 
 /// `producer.id.expiration.ms`
@@ -296,125 +293,57 @@ impl CommittedLog {
     }
 }
 
-impl Oracle {
-    /// A node begins to clean a log below `until`.
-    pub(super) fn check_cleaning(
+impl Facts {
+    /// `None` unless the partition is compacted.
+    pub(super) fn keys(&self, id: PartitionId) -> Option<&Keys> {
+        self.committed_logs.get(&id)?.keys.as_ref()
+    }
+
+    /// A node begins to clean a log. The arguments are those of `Tombstones::clean`.
+    pub(super) fn on_cleaning(
         &mut self,
         node: u32,
-        view: View<'_>,
-        (ticket, log): (Ticket, LogId),
-        (until, horizons_below): (Offset, Offset),
+        id: PartitionId,
+        limits @ (until, _): (Offset, Offset),
         terms: &CleanOptions,
-    ) -> Verdict {
-        let Some(partition) = view.by_log(log) else { return Ok(()) };
-        let (id, high) = (partition.id, partition.high_watermark());
-        let active = partition.open_log().map_or(until, |log| log.segments().active().base);
-        let node_state = self.node_mut(node);
-        node_state.cleaning.insert(ticket, log);
-        let expired = node_state
-            .replicas
-            .entry(id)
-            .or_default()
-            .tombstones
-            .clean((until, horizons_below), terms);
-        if let Some(keys) =
-            self.committed_logs.get_mut(&id).and_then(|committed_log| committed_log.keys.as_mut())
-        {
+    ) {
+        let replica = self.node_mut(node).replicas.entry(id).or_default();
+        let expired = replica.tombstones.clean(limits, terms);
+        if let Some(keys) = self.committed_logs.get_mut(&id).and_then(|log| log.keys.as_mut()) {
             keys.expired.extend(expired);
             keys.cleaned_at = keys.cleaned_at.max(terms.wall.0);
             keys.cleaned_until = keys.cleaned_until.max(until);
-            keys.cleaned_by
-                .entry(node)
-                .and_modify(|cleaned| *cleaned = until.max(*cleaned))
-                .or_insert(until);
-            let cleaned = |peer: &BrokerId| {
-                keys.cleaned_by.get(&peer.0.cast_unsigned()).copied().unwrap_or_default()
-            };
-            let is_klamm = |peer: &BrokerId| {
-                view.image()
-                    .brokers()
-                    .get(peer)
-                    .is_some_and(|it| it.features.keys().any(|name| name.starts_with("klamm.")))
-            };
-            let mut peers =
-                view.image().partition(id).into_iter().flat_map(|state| &state.replicas);
-            if let Some(peer) =
-                peers.find(|peer| cleaned(peer) < horizons_below.min(until) && is_klamm(peer))
-            {
-                let what = format!(
-                    "set delete horizons for offsets that another replica has not compacted \
-                     [broker {peer}]"
-                );
-                return Err(format!("{}: {what}", partition.folder()));
-            }
         }
-        if until > high.min(active) {
-            let what = format!(
-                "compacted up to offset {until}, but the high watermark is {high} and the active \
-                 segment starts at {active}"
-            );
-            return Err(format!("{}: {what}", partition.folder()));
-        }
-        Ok(())
     }
 
     /// The records of a topic's partition 0 that are obsolete now, and that some replica's cleaner
     /// has passed.
     pub(crate) fn removable(&self, topic: &str) -> Vec<Offset> {
-        let committed_log = self.image().topic(topic).and_then(|topic| {
-            self.committed_logs.get(&PartitionId { topic: topic.id, index: PartitionIndex(0) })
-        });
-        let Some(CommittedLog { content, keys: Some(keys), .. }) = committed_log else {
-            return Vec::new();
-        };
-        let records = content
-            .range(..keys.cleaned_until)
-            .filter_map(|(_, entry)| entry.batch.as_ref())
-            .flat_map(records_of);
-        records
-            .filter(|record| keys.is_removable(record, &keys.expired))
-            .map(|record| record.offset)
-            .collect()
+        let id = self
+            .image
+            .topic(topic)
+            .map(|it| PartitionId { topic: it.id, index: PartitionIndex(0) });
+        let log = id.and_then(|id| self.committed_logs.get(&id));
+        let Some(CommittedLog { content, keys: Some(keys), .. }) = log else { return Vec::new() };
+        let records = content.batches(..keys.cleaned_until).flat_map(records_of);
+        records.filter(|it| keys.is_removable(it, &keys.expired)).map(|it| it.offset).collect()
     }
 
-    /// The log that a node has cleaned, if the completed store operation was a cleaning.
-    pub fn take_cleaned_log(&mut self, node: u32, ticket: Ticket) -> Option<LogId> {
-        self.node_mut(node).cleaning.remove(&ticket)
-    }
-
-    /// Compares the files of the node's compacted logs with what was appended to each. `only`
-    /// restricts this to one log.
-    pub(crate) fn compare_files(
+    /// Compares what was `found` in the files of a compacted log with what was appended to it.
+    /// Groups are rebuilt from whole logs, which is slow, so only if `with_groups`.
+    pub(super) fn compare_content(
         &mut self,
         node: u32,
-        view: View<'_>,
-        disks: &[Disk],
-        only: Option<LogId>,
-    ) {
-        let is_selected = |partition: &&Partition| {
-            partition.config.cleanup.compact && only.is_none_or(|log| partition.log == log)
-        };
-        for partition in view.partitions().filter(is_selected) {
-            let disk = &disks[usize::from(partition.dir.0)];
-            // Nothing is required of a partition that may lose records.
-            if self.may_lose(view.image(), partition.id) {
-                continue;
-            }
-            let verdict = on_disk(disk, &partition.folder()).and_then(|found| {
-                let gone = self.compare_log(node, partition, &found)?;
-                // Groups are rebuilt from whole logs, which is slow.
-                if only.is_none() && &*partition.topic == OFFSETS_TOPIC {
-                    self.compare_groups(node, partition, &found)?;
-                }
-                self.node_mut(node).replicas.entry(partition.id).or_default().tombstones.gone =
-                    gone;
-                Ok(())
-            });
-            self.report(
-                node,
-                verdict.map_err(|what| format!("{} on disk: {what}", partition.folder())),
-            );
+        partition: &Partition,
+        found: &Content,
+        with_groups: bool,
+    ) -> Verdict {
+        let gone = self.compare_log(node, partition, found)?;
+        if with_groups && &*partition.topic == OFFSETS_TOPIC {
+            self.compare_groups(node, partition, found)?;
         }
+        self.node_mut(node).replicas.entry(partition.id).or_default().tombstones.gone = gone;
+        Ok(())
     }
 
     /// The oracle's state for an open log.
@@ -423,14 +352,9 @@ impl Oracle {
         node: u32,
         partition: &'a Partition,
     ) -> Option<(&'a Log, &'a Replica, &'a CommittedLog, &'a Keys)> {
-        let log = partition.open_log()?;
-        let committed_log = self.committed_logs.get(&partition.id)?;
-        Some((
-            log,
-            self.nodes.get(&node)?.replicas.get(&partition.id)?,
-            committed_log,
-            committed_log.keys.as_ref()?,
-        ))
+        let id = partition.id;
+        let committed_log = self.committed_logs.get(&id)?;
+        Some((partition.open_log()?, self.replica(node, id)?, committed_log, self.keys(id)?))
     }
 
     /// Compares a log's content with what was appended to it. Returns the batches that were
@@ -492,9 +416,8 @@ impl Oracle {
         };
         let high = committed_log.high.min(log.written());
         let end = log.written();
-        let whole = committed_log.content.range(..high).chain(replica.content.range(high..end));
-        let whole = Rebuilt::of(whole.filter_map(|(_, entry)| entry.batch.as_ref()));
-        let left = Rebuilt::of(found.range(..end).filter_map(|(_, entry)| entry.batch.as_ref()));
+        let whole = committed_log.content.batches(..high).chain(replica.content.batches(high..end));
+        let (whole, left) = (Rebuilt::of(whole), Rebuilt::of(found.batches(..end)));
         if whole == left {
             Ok(())
         } else {
@@ -507,7 +430,7 @@ impl Oracle {
 }
 
 /// The batches of a log, as they were written to its files.
-fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
+pub(super) fn on_disk(disk: &Disk, folder: &str) -> Result<Content, String> {
     let mut found = Content::default();
     let files = disk.written_contents(folder);
     // Once a cleaned segment is named `BASE.END.swap`, the segments that it replaces are deleted
@@ -561,7 +484,7 @@ mod tests {
             "the latest record of a key, at offset 1, was removed",
             oracle.compare_log(1, &partition, &without(&whole, 1)),
         );
-        oracle.node_mut(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
+        oracle.facts.node_mut(1).replicas.get_mut(&T).unwrap().content = without(&whole, 0);
         assert_violation(
             "a batch that was never appended",
             oracle.compare_log(1, &partition, &whole.content),

@@ -1,18 +1,19 @@
 //! The state that the cluster must reach once it has healed and had time to recover.
 
+use super::Facts;
 use super::committed_log::CommittedLog;
+use super::facts::{broker_of, hash, node_of, partitions};
 use super::replica::Replica;
-use super::{NodeState, Oracle, is_in_known_directory};
+use crate::plan::Plan;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_core::broker::View;
 use klamm_explore::show;
 use klamm_metadata::controller::Controller;
-use klamm_metadata::controller::image::{Partition as PartitionState, Topic};
+use klamm_metadata::controller::image::Partition as PartitionState;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
-use std::collections::BTreeMap;
-use std::hash::{Hash as _, Hasher as _};
+use std::time::Duration;
 
 /// The progress of all replicas towards the initial log end offsets. Records written meanwhile do
 /// not count, nor do records that a replica fetches twice, so waiting while this grows always
@@ -56,209 +57,96 @@ impl Progress {
     }
 }
 
-impl Oracle {
-    /// Whether this node may lose its disk: all committed records are also on another electable
-    /// replica.
-    #[must_use]
-    pub fn can_lose_disk(&self, node: u32) -> bool {
-        let image = &self.image;
-        // A replica that is removed at the end of a reassignment keeps nothing.
-        let keeps = |p: &PartitionState, member: BrokerId| {
-            member.0 as u32 != node
-                && !p.removing.contains(&member)
-                && is_in_known_directory(image, p, member)
-        };
-        let of = |topic: &'_ Topic, index: PartitionIndex| PartitionId { topic: topic.id, index };
-        // A topic that allows unclean elections has no guarantees.
-        let partitions = image.topics().flat_map(|topic| {
-            topic.partitions.iter().map(move |(index, p)| (of(topic, *index), p))
-        });
-        let partitions = partitions.filter(|(id, _)| !self.may_lose(image, *id));
-        // A broker that moved it to a disk that was then lost is assumed to have it, until another
-        // one can lead.
-        let has_log = |id, member: BrokerId| {
-            self.nodes
-                .get(&(member.0 as u32))
-                .is_none_or(|node_state| !node_state.missing.contains(&id))
-        };
-        let mut held = partitions.filter(|(_, p)| p.replicas.contains(&BrokerId(node as i32)));
-        !self.has_unreported_loss(node)
-            && held.all(|(id, p)| {
-                p.isr.iter().chain(&p.elr).any(|member| keeps(p, *member) && has_log(id, *member))
-            })
-    }
-
-    /// The node's replicas whose committed records another member of the ISR or ELR has too, by
-    /// folder.
-    pub(crate) fn replicated(&self, node: u32) -> BTreeMap<String, PartitionId> {
-        let image = &self.image;
-        let me = BrokerId(node as i32);
-        let is_held = |p: &PartitionState| {
-            p.isr.iter().chain(&p.elr).any(|it| {
-                *it != me && !p.removing.contains(it) && is_in_known_directory(image, p, *it)
-            })
-        };
-        let partitions = image
-            .topics()
-            .flat_map(|topic| topic.partitions.iter().map(move |(index, p)| (topic, *index, p)));
-        let replicated = partitions.filter(|(.., p)| {
-            p.replicas.contains(&me) && is_held(p) && !self.has_unreported_loss(node)
-        });
-        replicated
-            .map(|(topic, index, _)| {
-                (format!("{}-{index}", topic.name), PartitionId { topic: topic.id, index })
-            })
-            .collect()
-    }
-
-    /// Whether another node has lost data, and the controller does not know yet.
-    #[must_use]
-    pub(crate) fn has_unreported_loss(&self, node: u32) -> bool {
-        let has_lost = |id, node_state: &NodeState| {
-            (node_state.has_lost || !node_state.lost.is_empty())
-                && self.awaits_registration(id, node_state)
-        };
-        self.nodes
-            .iter()
-            .any(|(id, node_state)| *id != node && has_lost(BrokerId(*id as i32), node_state))
-    }
-
-    /// Partitions that have no electable replica until an operator chooses one, with their topic
-    /// names: every ISR or ELR member may have lost data, and the last leader has a new disk.
-    #[must_use]
-    pub(crate) fn unelectable_partitions(&self) -> BTreeMap<PartitionId, String> {
-        let has_lost = |id, member: &BrokerId| {
-            self.nodes
-                .get(&(member.0 as u32))
-                .is_some_and(|node_state| node_state.has_lost || node_state.lost.contains(&id))
-        };
-        let is_stranded = |id: PartitionId, p: &PartitionState| {
-            let has_candidates = p.leader.is_some()
-                || !p.isr.is_empty()
-                || !p.elr.is_empty()
-                || !p.last_known_elr.is_empty();
-            !has_candidates && p.replicas.iter().any(|member| has_lost(id, member))
-        };
-        let of = |topic: &Topic| -> BTreeMap<PartitionId, String> {
-            let ids = topic
-                .partitions
-                .iter()
-                .map(|(index, state)| (PartitionId { topic: topic.id, index: *index }, state));
-            ids.filter(|(id, state)| is_stranded(*id, state))
-                .map(|(id, _)| (id, topic.name.to_string()))
-                .collect()
-        };
-        self.image.topics().flat_map(of).collect()
-    }
-
+impl Facts {
     /// Whether a partition has never committed anything, so that no election can lose data. That
     /// happens if a topic is created just after its only live replica has crashed.
     #[must_use]
     pub fn is_empty(&self, id: PartitionId) -> bool {
-        self.committed_logs.get(&id).is_none_or(|committed_log| committed_log.high == Offset::ZERO)
+        self.committed_high(id) == Offset::ZERO
     }
 
     /// The committed end offset of the partition whose log folders have this name,
     /// `TOPIC-PARTITION`.
     #[must_use]
     pub fn committed(&self, folder: &str) -> Offset {
-        let named = folder
-            .rsplit_once('-')
-            .and_then(|(topic, index)| Some((topic, PartitionIndex(index.parse().ok()?))));
-        let topic = |name: &str| self.image.topic(name);
-        let id =
-            named.and_then(|(name, index)| Some(PartitionId { topic: topic(name)?.id, index }));
-        let id = if folder == METADATA_FOLDER { Some(View::METADATA) } else { id };
-        id.and_then(|id| self.committed_logs.get(&id))
-            .map_or(Offset::ZERO, |committed_log| committed_log.high)
-    }
-
-    /// An operator accepts any data loss in a partition.
-    pub fn accept_data_loss(&mut self, id: PartitionId) {
-        self.accepted_losses.insert(id);
-    }
-
-    /// Partitions that a broker holds while another one is in sync.
-    #[must_use]
-    pub(crate) fn partitions_with_other_isr(&self, broker: BrokerId) -> Vec<PartitionId> {
-        let is_selected = |p: &PartitionState| {
-            p.replicas.contains(&broker) && p.isr.iter().any(|member| *member != broker)
-        };
-        let of = |topic: &Topic| -> Vec<PartitionId> {
-            let meant = topic.partitions.iter().filter(|(_, state)| is_selected(state));
-            meant.map(|(index, _)| PartitionId { topic: topic.id, index: *index }).collect()
-        };
-        self.image.topics().flat_map(of).collect()
+        if folder == METADATA_FOLDER {
+            return self.committed_high(View::METADATA);
+        }
+        let id = folder.rsplit_once('-').and_then(|(name, index)| {
+            let index = PartitionIndex(index.parse().ok()?);
+            Some(PartitionId { topic: self.image.topic(name)?.id, index })
+        });
+        id.map_or(Offset::ZERO, |id| self.committed_high(id))
     }
 
     /// Where the log of each replica ends.
     pub fn ends(&self) -> impl Iterator<Item = (PartitionId, BrokerId, Offset)> {
-        let nodes =
-            self.nodes.iter().map(|(node, node_state)| (BrokerId(*node as i32), node_state));
-        nodes.flat_map(|(node, node_state)| {
-            node_state.replicas.iter().map(move |(id, replica)| (*id, node, replica.end))
+        self.nodes.iter().flat_map(|(node, state)| {
+            state.replicas.iter().map(|(id, replica)| (*id, broker_of(*node), replica.end))
         })
+    }
+
+    /// Describes the partitions in which `find` finds something.
+    fn find_in_partitions(
+        &self,
+        find: impl Fn(PartitionId, &PartitionState) -> Option<String>,
+    ) -> Vec<String> {
+        partitions(self.image.topics())
+            .filter_map(|(topic, id, it)| Some(format!("{topic}-{}{}", id.index, find(id, it)?)))
+            .collect()
     }
 
     /// What has not converged yet. In the end all brokers are active, and all replicas are in sync
     /// and equal.
     #[must_use]
     pub(crate) fn unconverged(&self, brokers: &[u32]) -> Vec<String> {
-        let mut found = self.incomplete(brokers);
+        let found = self.incomplete(brokers);
         // Replica contents are compared only when all are in sync, because that is slow and this is
         // called often.
         if !found.is_empty() {
             return found;
         }
-        for topic in self.image.topics() {
-            for (index, state) in topic.partitions.iter().filter(|(_, state)| is_complete(state)) {
-                if let Err(what) =
-                    self.compare_replicas(PartitionId { topic: topic.id, index: *index }, state)
-                {
-                    found.push(format!("{}-{index}: {what}", topic.name));
-                }
-            }
-        }
-        found
+        self.find_in_partitions(|id, it| {
+            Some(format!(": {}", self.compare_replicas(id, it).err()?))
+        })
     }
 
     /// Partitions that are not led by their preferred replica.
     #[must_use]
     pub(crate) fn unbalanced(&self) -> Vec<String> {
-        let mut found = Vec::new();
-        for topic in self.image.topics() {
-            let others = topic
-                .partitions
-                .iter()
-                .filter(|(_, state)| state.leader.as_ref() != state.replicas.first());
-            found.extend(others.map(|(index, state)| {
-                format!(
-                    "{}-{index} is not led by its preferred replica {}",
-                    topic.name,
-                    show::partition(state)
-                )
-            }));
-        }
-        found
+        self.find_in_partitions(|_, state| {
+            (state.leader.as_ref() != state.replicas.first())
+                .then(|| format!(" is not led by its preferred replica {}", show::partition(state)))
+        })
     }
 
     /// Describes the brokers that are not active and the replicas that are not in sync.
     #[must_use]
     pub fn incomplete(&self, brokers: &[u32]) -> Vec<String> {
-        let image = &self.image;
-        let mut found = Vec::new();
-        for id in
-            brokers.iter().map(|node| BrokerId(*node as i32)).filter(|id| !image.is_active(*id))
-        {
-            found.push(format!("broker {id} is not an active member of the cluster"));
+        let inactive = brokers.iter().filter(|node| !self.image.is_active(broker_of(**node)));
+        let partitions = self.find_in_partitions(|_, state| {
+            (!is_complete(state)).then(|| format!(" has not recovered {}", show::partition(state)))
+        });
+        inactive
+            .map(|node| format!("broker {node} is not an active member of the cluster"))
+            .chain(partitions)
+            .collect()
+    }
+
+    /// What a recovered cluster still lacks: an active controller, nodes that have the metadata up
+    /// to `applied`, and complete ISRs.
+    pub(crate) fn unrecovered(&self, plan: &Plan, applied: Offset) -> Option<String> {
+        let run = self.planned()?;
+        // An active controller gets heartbeats and fetches several times per second.
+        if run.controller.is_none_or(|it| run.since(it.last_seen) > Duration::from_secs(2)) {
+            return Some("there is no active controller".to_owned());
         }
-        for topic in image.topics() {
-            let partitions = topic.partitions.iter().filter(|(_, state)| !is_complete(state));
-            found.extend(partitions.map(|(index, state)| {
-                format!("{}-{index} has not recovered {}", topic.name, show::partition(state))
-            }));
+        let is_behind =
+            |node: &u32| !self.is_running(*node) || self.nodes[node].process.applied < applied;
+        if let Some(node) = plan.nodes().find(is_behind) {
+            return Some(format!("node {node} has not caught up with the metadata log"));
         }
-        found
+        self.incomplete(&plan.brokers().collect::<Vec<_>>()).into_iter().next()
     }
 
     pub(super) fn compare_replicas(
@@ -267,12 +155,7 @@ impl Oracle {
         state: &PartitionState,
     ) -> Result<(), String> {
         let none = Replica::default();
-        let of = |id_of: &BrokerId| {
-            self.nodes
-                .get(&(id_of.0 as u32))
-                .and_then(|node_state| node_state.replicas.get(&id))
-                .unwrap_or(&none)
-        };
+        let of = |broker: &BrokerId| self.replica(node_of(*broker), id).unwrap_or(&none);
         let replicas = &state.replicas;
         if let Some(leader) = &state.leader
             && let Some(late) = replicas.iter().find(|other| of(other).start < of(leader).start)
@@ -286,7 +169,7 @@ impl Oracle {
         let first = of(&replicas[0]);
         let known = self.committed_logs.get(&id);
         let is_compacted = known.is_some_and(|committed_log| committed_log.keys.is_some());
-        let committed_log = known.filter(|_| !self.may_lose(&self.image, id));
+        let committed_log = known.filter(|_| !self.may_lose(id));
         // Each replica of a compacted log cleans independently. Committed records must be present
         // or legitimately removed.
         if let Some(committed_log) = committed_log
@@ -357,7 +240,7 @@ impl Oracle {
             return Ok(());
         }
         let mut controller = Controller::default();
-        for batch in committed_log.content.values().filter_map(|held| held.batch.as_ref()) {
+        for batch in committed_log.content.batches(..) {
             let header = batch.header();
             if header.is_control() {
                 controller.append_control(header);
@@ -365,19 +248,13 @@ impl Oracle {
                 controller.append(batch)?;
             }
             controller.commit(header.next_offset())?;
-            if header.next_offset() == self.applied {
-                let hash = |image: &klamm_metadata::controller::Image| {
-                    let mut hasher = crate::world::trace::Trace::default();
-                    image.hash(&mut hasher);
-                    hasher.finish()
-                };
-                if hash(controller.image()) != hash(&self.image) {
-                    return Err(format!(
-                        "replaying the metadata log up to offset {} gives a different image than \
-                         the nodes have",
-                        self.applied
-                    ));
-                }
+            if header.next_offset() == self.applied && hash(controller.image()) != hash(&self.image)
+            {
+                return Err(format!(
+                    "replaying the metadata log up to offset {} gives a different image than the \
+                     nodes have",
+                    self.applied
+                ));
             }
         }
         Ok(())

@@ -3,7 +3,9 @@
 //!
 //! It goes by what the nodes did, not by what the plan intended.
 
+use super::facts::partitions;
 use super::values::Values;
+use crate::model::with_topics;
 use klamm_core::broker::{Effect, View};
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreOp;
@@ -140,11 +142,7 @@ impl Features {
         if let Request::Produce(request) = request {
             let features =
                 [(Feature::WeakAcks, request.acks != -1), (Feature::OldProduce, version < 9)];
-            for (topic, data) in request
-                .topic_data
-                .iter()
-                .flat_map(|topic| topic.partition_data.iter().map(move |it| (topic, it)))
-            {
+            for (topic, data) in with_topics(&request.topic_data, |it| &it.partition_data) {
                 self.record_request(
                     at,
                     resolve(image, &topic.name, topic.topic_id, data.index),
@@ -159,11 +157,7 @@ impl Features {
                 (Feature::Sessions, request.session_epoch > 0),
                 (Feature::ReadCommitted, request.isolation_level == 1),
             ];
-            for (topic, wanted) in request
-                .topics
-                .iter()
-                .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-            {
+            for (topic, wanted) in with_topics(&request.topics, |it| &it.partitions) {
                 self.record_request(
                     at,
                     resolve(image, &topic.topic, topic.topic_id, wanted.partition),
@@ -171,20 +165,12 @@ impl Features {
                 );
             }
         } else if let Request::ListOffsets(request) = request {
-            for (topic, wanted) in request
-                .topics
-                .iter()
-                .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-            {
+            for (topic, wanted) in with_topics(&request.topics, |it| &it.partitions) {
                 let id = resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index);
                 self.record_request(at, id, &[(Feature::TimeLookups, wanted.timestamp.0 >= 0)]);
             }
         } else if let Request::DeleteRecords(request) = request {
-            for (topic, wanted) in request
-                .topics
-                .iter()
-                .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-            {
+            for (topic, wanted) in with_topics(&request.topics, |it| &it.partitions) {
                 self.record_request(
                     at,
                     resolve(image, &topic.name, Uuid::ZERO, wanted.partition_index),
@@ -203,11 +189,7 @@ impl Features {
     }
 
     fn on_fetched(&mut self, view: View<'_>, response: &FetchResponse) {
-        for (topic, data) in response
-            .responses
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-        {
+        for (topic, data) in with_topics(&response.responses, |it| &it.partitions) {
             let Some(id) =
                 resolve(view.image(), &topic.topic, topic.topic_id, data.partition_index)
             else {
@@ -269,11 +251,7 @@ impl Features {
     }
 
     pub(super) fn on_metadata(&mut self, before: &Image, image: &Image) {
-        for (topic, (index, now)) in image
-            .changed_topics(before)
-            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-        {
-            let id = PartitionId { topic: topic.id, index: *index };
+        for (_, id, now) in partitions(image.changed_topics(before)) {
             let Some(was) = before.partition(id) else { continue };
             let elected = now.leader.filter(|leader| was.leader != Some(*leader));
             let has_moved = |broker: &_| {

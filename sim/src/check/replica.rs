@@ -62,6 +62,13 @@ impl LogEntry {
 /// Batches, by their first offset.
 pub(super) type Content = ByOffset<LogEntry>;
 
+impl Content {
+    /// The batches that begin in this range.
+    pub(super) fn batches(&self, range: impl RangeBounds<Offset>) -> impl Iterator<Item = &Batch> {
+        self.range(range).filter_map(|(_, entry)| entry.batch.as_ref())
+    }
+}
+
 /// Voters of the metadata quorum.
 pub(super) type Voters = BTreeSet<Voter>;
 

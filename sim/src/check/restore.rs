@@ -1,7 +1,8 @@
 //! What a cluster must serve that is restored from the bucket as it was at one moment of the load.
 
 use super::Oracle;
-use super::bucket::published_offsets;
+use super::replica::Content;
+use super::rules::bucket::published_offsets;
 use crate::world::bucket::Objects;
 use klamm_log::remote::layout::PartitionDir;
 use klamm_log::remote::{Catalog, LoadStep, Manifest, Rebuilder};
@@ -32,12 +33,24 @@ fn rebuild_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<M
     }
 }
 
+/// The batches with these offsets that `read_committed` shows.
+fn visible(log: &Content, offsets: &Range<Offset>) -> Vec<BatchHeader> {
+    let is_committed = |it: &BatchHeader| {
+        let mut markers = log.batches(it.base_offset..).filter_map(Marker::of);
+        markers.find(|marker| marker.producer == it.producer_id).is_some_and(|it| it.is_commit)
+    };
+    log.batches(..offsets.end)
+        .map(|batch| *batch.header())
+        .filter(|it| it.next_offset() > offsets.start && !offsets.is_empty())
+        .filter(|it| !it.is_control() && (!it.is_transactional() || is_committed(it)))
+        .collect()
+}
+
 impl Oracle {
     /// The bucket at that moment, and its partitions. `None` if the run restores nothing, or the
     /// bucket had no catalog yet.
     pub(crate) fn take_lost_bucket(&mut self) -> Result<Option<(Objects, Vec<Expected>)>, String> {
-        let Some(mut objects) = self.tiering.as_mut().and_then(|tiering| tiering.take_copy())
-        else {
+        let Some(mut objects) = self.rules.bucket.as_mut().and_then(|it| it.take_copy()) else {
             return Ok(None);
         };
         let Some(catalog) = objects
@@ -62,36 +75,10 @@ impl Oracle {
                     groups.iter().filter(|row| (row.topic, row.partition) == (remote, index));
                 let groups =
                     groups.map(|row| (row.group.clone(), row.offset.min(offsets.end))).collect();
-                let id =
-                    self.tiering.as_ref().and_then(|tiering| tiering.partition((remote, index)));
-                let committed_log = id
-                    .filter(|id| !self.may_lose(&self.image, *id))
-                    .and_then(|id| self.committed_logs.get(&id));
-                let visible = committed_log.map(|committed_log| {
-                    let from = |offset| {
-                        committed_log
-                            .content
-                            .range(offset..)
-                            .filter_map(|(_, entry)| entry.batch.as_ref())
-                    };
-                    let is_committed = |it: &BatchHeader| {
-                        let marker = from(it.base_offset)
-                            .filter_map(Marker::of)
-                            .find(|marker| marker.producer == it.producer_id);
-                        marker.is_some_and(|marker| marker.is_commit)
-                    };
-                    let restored = from(Offset::ZERO).map(|batch| *batch.header());
-                    let restored = restored.filter(|it| {
-                        it.next_offset() > offsets.start
-                            && it.base_offset < offsets.end
-                            && !offsets.is_empty()
-                    });
-                    restored
-                        .filter(|it| {
-                            !it.is_control() && (!it.is_transactional() || is_committed(it))
-                        })
-                        .collect()
-                });
+                let id = self.rules.bucket.as_ref().and_then(|it| it.partition((remote, index)));
+                let log =
+                    id.filter(|id| !self.may_lose(*id)).and_then(|id| self.committed_logs.get(&id));
+                let visible = log.map(|log| visible(&log.content, &offsets));
                 all.push(Expected { topic: topic.name.clone(), index, offsets, visible, groups });
             }
         }

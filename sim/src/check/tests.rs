@@ -8,48 +8,42 @@ use super::replica::{Kind, LogEntry, Replica};
 use bytes::Bytes;
 use klamm_config::quorum::{METADATA_FOLDER, voter};
 use klamm_config::{BrokerConfig, Durability, LogDir, Properties};
-use klamm_core::broker::{Broker, Config, Effect, RecoveredNode, View};
+use klamm_core::broker::{Broker, Config, RecoveredNode, View};
 use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_log::log::{FoundDir, FoundLog, Log, Recovered};
 use klamm_log::partition::follower::Follower;
-use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::{Commit, Leader};
 use klamm_log::partition::{Owner, Partition, Role};
-use klamm_metadata::controller::image::ResourceKind;
 use klamm_metadata::controller::{Image, Record, record};
 use klamm_metadata::invariant::Verdict;
-use klamm_metadata::quorum::ElectionState;
-use klamm_protocol::Request;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{
-    BrokerId, ConnId, CorrelationId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, ProducerId,
-    Ticket, Uuid,
-};
-use klamm_protocol::time::{Instant, Timestamp};
-use klamm_protocol::wire::api::init_producer_id::InitProducerIdResponse;
+use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
+use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use klamm_protocol::wire::records::control::{self, QuorumOf};
-use klamm_protocol::wire::records::metadata::{
-    BrokerFeature, ConfigRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
-};
+use klamm_protocol::wire::records::metadata::{PartitionRecord, RegisterBrokerRecord, TopicRecord};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-fn entry(next: i64, crc: u32) -> LogEntry {
+pub(super) fn entry(next: i64, crc: u32) -> LogEntry {
     LogEntry { next: Offset(next), epoch: LeaderEpoch(1), crc, batch: None }
 }
 
 /// A log of two batches, `0..2` and `2..5`.
-fn replica() -> Replica {
+pub(super) fn replica() -> Replica {
     let content = [(Offset(0), entry(2, 10)), (Offset(2), entry(5, 11))].into_iter().collect();
     Replica { content, end: Offset(5), durable: Offset(5), ..Replica::default() }
 }
 
-fn log(end: i64) -> Log {
-    let found = Recovered { end: Offset(end), ..Recovered::empty() };
+pub(super) fn log(end: i64) -> Log {
+    log_from(0, end)
+}
+
+fn log_from(start: i64, end: i64) -> Log {
+    let found = Recovered { start: Offset(start), end: Offset(end), ..Recovered::empty() };
     Log::new(LogId(0), "t-0".to_owned(), Durability::Fsync, found)
 }
 
@@ -68,12 +62,7 @@ fn a_log_must_match_its_appends_and_keep_durable_records() {
 /// Seed 249: a whole log was deleted, and the power failed before that was durable.
 #[test]
 fn deleted_batches_may_reappear_after_a_crash() {
-    let gone = Log::new(
-        LogId(0),
-        "t-0".to_owned(),
-        Durability::Fsync,
-        Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() },
-    );
+    let gone = log_from(5, 5);
     let mut replica = replica();
     replica.check_log(&gone, false).unwrap();
     replica.check_log(&log(5), false).unwrap();
@@ -84,12 +73,7 @@ fn deleted_batches_may_reappear_after_a_crash() {
 /// Seed 50486: the same in a cleaned log, whose remaining batches are unknown.
 #[test]
 fn a_truncated_compacted_log_may_end_at_a_deleted_batch() {
-    let gone = Log::new(
-        LogId(0),
-        "t-0".to_owned(),
-        Durability::Fsync,
-        Recovered { start: Offset(2), end: Offset(5), ..Recovered::empty() },
-    );
+    let gone = log_from(2, 5);
     let mut replica = replica();
     replica.tombstones.cleaned = Offset(5);
     replica.check_log(&gone, false).unwrap();
@@ -105,12 +89,7 @@ fn a_truncated_compacted_log_may_end_at_a_deleted_batch() {
 /// a batch that had reappeared.
 #[test]
 fn truncation_inside_a_deleted_batch_removes_the_whole_batch() {
-    let gone = Log::new(
-        LogId(0),
-        "t-0".to_owned(),
-        Durability::Fsync,
-        Recovered { start: Offset(5), end: Offset(5), ..Recovered::empty() },
-    );
+    let gone = log_from(5, 5);
     let mut replica = replica();
     replica.check_log(&gone, false).unwrap();
     replica.check_log(&log(5), false).unwrap();
@@ -144,14 +123,7 @@ fn a_crash_during_a_restart_may_leave_the_old_log() {
 /// Seed 960040.
 #[test]
 fn a_crash_can_leave_a_restarted_log_empty_at_an_earlier_start() {
-    let empty = |at| {
-        Log::new(
-            LogId(0),
-            "t-0".to_owned(),
-            Durability::Fsync,
-            Recovered { start: Offset(at), end: Offset(at), ..Recovered::empty() },
-        )
-    };
+    let empty = |at| log_from(at, at);
     let mut replica = replica();
     replica.check_log(&empty(5), false).unwrap();
     replica.clone().check_log(&empty(2), false).unwrap_err();
@@ -172,12 +144,7 @@ fn a_restart_at_the_log_end_is_recognized_by_the_start_offset() {
 /// then the machine lost power.
 #[test]
 fn a_log_that_has_lost_everything_ends_where_it_starts() {
-    let empty = Log::new(
-        LogId(0),
-        "t-0".to_owned(),
-        Durability::Fsync,
-        Recovered { start: Offset(3), end: Offset(3), ..Recovered::empty() },
-    );
+    let empty = log_from(3, 3);
     replica().check_log(&empty, true).unwrap();
     replica().check_log(&empty, false).unwrap_err();
 }
@@ -279,28 +246,14 @@ fn a_tombstone_is_removable_after_its_delete_horizon() {
     assert_eq!(tombstones.clean((Offset(3), Offset(3)), &terms(1_200)), [Offset(2)].into());
 }
 
-/// Seed 761 with three nodes: a voter's fetch had reported records to its leader, and they were
-/// committed after its disk was lost.
-#[test]
-fn records_on_a_lost_voter_disk_count_towards_the_majority() {
-    let disk = |number| (BrokerId(3), Uuid([number; 16]));
-    let mut oracle = Oracle::new([disk(1)].into(), Durability::Fsync);
-    oracle.on_formatted(3, disk(1).1);
-    oracle.node_mut(3).replicas.insert(View::METADATA, replica());
-    assert_eq!(oracle.durable_of(&disk(1)), Some(Offset(5)));
-    oracle.on_formatted(3, disk(2).1);
-    assert_eq!(oracle.durable_of(&disk(1)), Some(Offset(5)));
-    assert_eq!(oracle.durable_of(&disk(2)), None);
-}
-
 #[test]
 fn a_follower_must_delete_the_records_that_its_leader_deleted() {
     let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
     let id = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
     for node in [1, 2] {
-        oracle.node_mut(node).replicas.insert(id, replica());
+        oracle.facts.node_mut(node).replicas.insert(id, replica());
     }
-    oracle.node_mut(1).replicas.get_mut(&id).unwrap().start = Offset(2);
+    oracle.facts.node_mut(1).replicas.get_mut(&id).unwrap().start = Offset(2);
     let both = vec![BrokerId(1), BrokerId(2)];
     let record = |leader| PartitionRecord {
         replicas: both.clone(),
@@ -335,10 +288,9 @@ fn only_a_process_started_after_a_loss_reports_it() {
             broker_epoch: epoch,
             ..Default::default()
         };
-        oracle.image.replay(&Record::RegisterBroker(record)).unwrap();
+        oracle.facts.image.replay(&Record::RegisterBroker(record)).unwrap();
     };
-    let has_lost =
-        |oracle: &Oracle| oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA);
+    let has_lost = |oracle: &Oracle| oracle.has_lost(BrokerId(2), View::METADATA);
     oracle.on_formatted(2, Uuid([8; 16]));
     register(&mut oracle, 1, 10);
     assert!(!has_lost(&oracle));
@@ -346,7 +298,7 @@ fn only_a_process_started_after_a_loss_reports_it() {
     assert!(has_lost(&oracle));
     register(&mut oracle, 1, 20);
     assert!(has_lost(&oracle));
-    oracle.node_mut(2).incarnations.insert(Uuid([3; 16]));
+    oracle.facts.node_mut(2).losses.on_start(Uuid([3; 16]), &[]);
     register(&mut oracle, 3, 30);
     assert!(!has_lost(&oracle));
 }
@@ -356,41 +308,22 @@ fn only_a_process_that_could_not_open_the_new_disk_may_register_the_lost_one() {
     let [first, lost, new] = [7, 8, 9].map(|number| Uuid([number; 16]));
     let mut oracle = Oracle::new(BTreeSet::new(), Durability::Fsync);
     oracle.on_disk_lost(2, lost, [View::METADATA].into());
-    oracle.node_mut(2).processes_with_lost_disk.insert(Uuid([1; 16]));
+    oracle.facts.node_mut(2).losses.on_start(Uuid([1; 16]), &[lost]);
     for (process, second, is_untold) in
         [(1, lost, true), (1, new, false), (2, lost, false), (2, new, false)]
     {
         let incarnation_id = Uuid([process; 16]);
         let log_dirs = vec![first, second];
-        oracle.node_mut(2).incarnations.insert(incarnation_id);
+        oracle.facts.node_mut(2).losses.on_start(incarnation_id, &[]);
         let record = RegisterBrokerRecord {
             broker_id: BrokerId(2),
             incarnation_id,
             log_dirs,
             ..Default::default()
         };
-        oracle.image.replay(&Record::RegisterBroker(record)).unwrap();
-        assert_eq!(oracle.has_lost(BrokerId(2), &oracle.nodes[&2], View::METADATA), is_untold);
+        oracle.facts.image.replay(&Record::RegisterBroker(record)).unwrap();
+        assert_eq!(oracle.has_lost(BrokerId(2), View::METADATA), is_untold);
     }
-}
-
-/// Seed 104 with three nodes: a machine lost power as its broker was about to join the ISR, and the
-/// leader learned of that only after it was back.
-#[test]
-fn a_proposed_replica_with_a_stale_broker_epoch_does_not_count() {
-    let [me, other] = [1, 2].map(BrokerId);
-    let mut isr = Isr::new(me, &[me, other], &[me], 0, Instant(0));
-    isr.on_fetch(Instant(1), other, 10, Offset(0)..Offset(5), Offset(5));
-    isr.propose([me, other].into());
-    let mut image = Image::default();
-    let mut has_stale_broker_epoch = |epoch| {
-        let record =
-            RegisterBrokerRecord { broker_id: other, broker_epoch: epoch, ..Default::default() };
-        image.replay(&Record::RegisterBroker(record)).unwrap();
-        super::state::has_stale_broker_epoch(&image, &isr, other)
-    };
-    assert!(!has_stale_broker_epoch(10));
-    assert!(has_stale_broker_epoch(20));
 }
 
 /// Seed 530 with three nodes: two replicas with twenty thousand segments had to be re-replicated.
@@ -405,66 +338,8 @@ fn progress_counts_each_record_once_up_to_the_initial_end() {
     }
 }
 
-#[test]
-fn a_broker_that_crashed_in_page_cache_mode_cannot_claim_a_clean_shutdown() {
-    for (presented, crashed_epoch, is_right) in [
-        (7, None, true),
-        (-1, Some(7), true),
-        (9, Some(7), true),
-        (7, Some(7), false),
-        (5, Some(7), false),
-    ] {
-        assert_eq!(
-            super::broker_reports::check_registration(presented, crashed_epoch).is_ok(),
-            is_right,
-            "{presented} after {crashed_epoch:?}"
-        );
-    }
-}
-
-#[test]
-fn a_follower_keeps_a_replica_that_min_isr_needs() {
-    let id = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
-    let mut image = Image::default();
-    image.replay(&Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: id.topic })).unwrap();
-    for (in_sync, min, is_right) in
-        [(2, 2, false), (3, 2, true), (3, 3, true), (2, 1, true), (2, 3, true)]
-    {
-        let replicas = (1..=3).map(BrokerId).collect();
-        let isr = (1..=in_sync).map(BrokerId).collect();
-        let record = PartitionRecord {
-            topic_id: id.topic,
-            partition_id: id.index,
-            replicas,
-            isr,
-            leader: BrokerId(1),
-            ..Default::default()
-        };
-        image.replay(&Record::Partition(record)).unwrap();
-        assert_eq!(
-            super::broker_reports::check_discarded_replica(
-                BrokerId(2),
-                image.partition(id).unwrap(),
-                min
-            )
-            .is_ok(),
-            is_right,
-            "{in_sync} of {min}"
-        );
-    }
-}
-
-#[test]
-fn the_epoch_checkpoint_covers_each_producer_snapshot() {
-    let mut epochs = klamm_log::log::epochs::Epochs::default();
-    epochs.assign(LeaderEpoch(0), Offset(0));
-    super::epochs::check_coverage(&epochs, &replica(), Offset(5)).unwrap_err();
-    epochs.assign(LeaderEpoch(1), Offset(2));
-    super::epochs::check_coverage(&epochs, &replica(), Offset(5)).unwrap();
-}
-
 pub(super) const T: PartitionId = PartitionId { topic: Uuid([1; 16]), index: PartitionIndex(0) };
-const DISK: Uuid = Uuid([7; 16]);
+pub(super) const DISK: Uuid = Uuid([7; 16]);
 
 /// Asserts that a rule is violated with a message that contains `words`.
 #[track_caller]
@@ -477,12 +352,7 @@ pub(super) fn oracle() -> Oracle {
     Oracle::new([(BrokerId(1), DISK)].into(), Durability::Fsync)
 }
 
-/// The violations that the oracle has found since the last call.
-fn last_violation(oracle: &mut Oracle) -> Verdict {
-    oracle.take_violations().pop().map_or(Ok(()), Err)
-}
-
-fn registered(broker: i32, broker_epoch: i64, fenced: bool) -> Record {
+pub(super) fn registered(broker: i32, broker_epoch: i64, fenced: bool) -> Record {
     Record::RegisterBroker(RegisterBrokerRecord {
         broker_id: BrokerId(broker),
         broker_epoch,
@@ -491,12 +361,12 @@ fn registered(broker: i32, broker_epoch: i64, fenced: bool) -> Record {
     })
 }
 
-fn topic() -> Record {
+pub(super) fn topic() -> Record {
     Record::Topic(TopicRecord { name: "t".to_owned(), topic_id: T.topic })
 }
 
 /// A partition of `t` on `replicas` brokers, of which the first is the leader and in sync.
-fn partition_record(index: i32, replicas: i32) -> Record {
+pub(super) fn partition_record(index: i32, replicas: i32) -> Record {
     let partition_id = PartitionIndex(index);
     let replicas = (1..=replicas).map(BrokerId).collect();
     let leader = BrokerId(1);
@@ -510,7 +380,7 @@ fn partition_record(index: i32, replicas: i32) -> Record {
     })
 }
 
-fn image(records: &[Record]) -> Image {
+pub(super) fn image(records: &[Record]) -> Image {
     let mut image = Image::default();
     for record in records {
         image.replay(record).unwrap();
@@ -564,224 +434,10 @@ pub(super) fn leading(high: i64, commit: Commit) -> Partition {
     with_role(Role::Leader(Box::new(Leader::new(LeaderEpoch(1), log(5), Offset(high), commit))))
 }
 
-#[test]
-fn the_log_start_offset_survives_a_clean_shutdown() {
-    let check = |start| {
-        let mut oracle = oracle();
-        oracle.node_mut(1).replicas.insert(T, replica());
-        oracle.node_mut(1).stopped.insert(T, Offset(start));
-        oracle.check_replica(1, broker(5, 5).view(), &following(0, 5), false)
-    };
-    check(0).unwrap();
-    assert_violation("the log start offset is 0, but was 2 at the clean shutdown", check(2));
-}
-
-#[test]
-fn an_epoch_of_a_partition_has_one_leader_and_one_batch_at_each_offset() {
-    let mut oracle = oracle();
-    let broker = broker(5, 5);
-    let mut check = |node, partition: &Partition, crc| {
-        let mut replica = replica();
-        replica.content.insert(Offset(2), entry(5, crc));
-        oracle.node_mut(node).replicas.insert(T, Replica { durable: Offset::ZERO, ..replica });
-        oracle.check_replica(node, broker.view(), partition, false)
-    };
-    let alone = |id| leading(0, Commit::Isr(Isr::alone(BrokerId(id))));
-    check(1, &alone(1), 11).unwrap();
-    check(2, &following(0, 5), 11).unwrap();
-    assert_violation(
-        "offset 2 was durable as a batch with checksum 11",
-        check(2, &following(0, 5), 12),
-    );
-    assert_violation("two leaders in epoch", check(2, &alone(2), 11));
-}
-
-#[test]
-fn only_an_existing_topic_has_config_overrides() {
-    let resource_type = ResourceKind::Topic.wire();
-    let resource_name = "t".to_owned();
-    let setting = Record::Config(ConfigRecord {
-        resource_type,
-        resource_name,
-        name: "retention.ms".to_owned(),
-        value: Some("1".to_owned()),
-    });
-    oracle().check_image(1, Offset(2), &image(&[topic(), setting.clone()])).unwrap();
-    assert_violation(
-        "has configuration overrides, but does not exist",
-        oracle().check_image(1, Offset(2), &image(&[setting])),
-    );
-}
-
-#[test]
-fn own_apis_go_only_to_a_node_that_has_announced_them() {
-    let mut oracle = oracle();
-    let (to, request) = (BrokerId(1), Request::DescribeCompaction(Default::default()));
-    let Record::RegisterBroker(mut record) = registered(1, 0, false) else { unreachable!() };
-    let old = image(&[Record::RegisterBroker(record.clone())]);
-    assert_violation(
-        "has not announced klamm.apis",
-        oracle.announced.check_call(&old, to, &request),
-    );
-    record.features.push(BrokerFeature { name: "klamm.apis".to_owned(), ..Default::default() });
-    oracle.check_image(1, Offset(1), &image(&[Record::RegisterBroker(record)])).unwrap();
-    oracle.announced.check_call(&old, to, &request).unwrap();
-}
-
-#[test]
-fn a_new_partition_has_as_many_replicas_as_the_others() {
-    let grown = |replicas| {
-        let mut oracle = oracle();
-        let mut image = image(&[registered(1, 0, false), topic(), partition_record(0, 2)]);
-        oracle.check_image(1, Offset(3), &image).unwrap();
-        image.replay(&partition_record(1, replicas)).unwrap();
-        oracle.check_image(1, Offset(4), &image)
-    };
-    grown(2).unwrap();
-    assert_violation("t-1: the partition was created with fewer replicas", grown(1));
-}
-
-#[test]
-fn images_are_equal_on_all_nodes_and_broker_epochs_never_decrease() {
-    let mut oracle = oracle();
-    let mut check = |applied, epoch| {
-        oracle.check_image(1, Offset(applied), &image(&[registered(1, epoch, false)]))
-    };
-    check(1, 7).unwrap();
-    check(1, 7).unwrap();
-    assert_violation("differs between nodes", check(1, 8));
-    check(2, 8).unwrap();
-    assert_violation("decreased from 8 to 7", check(3, 7));
-}
-
-#[test]
-fn a_voter_votes_once_per_epoch_and_its_epoch_never_decreases() {
-    let mut oracle = oracle();
-    let mut votes = |epoch, id| {
-        oracle.check_election(
-            1,
-            ElectionState {
-                epoch: LeaderEpoch(epoch),
-                leader: None,
-                voted: Some((BrokerId(id), DISK)),
-                is_catching_up: false,
-            },
-        );
-        last_violation(&mut oracle)
-    };
-    votes(2, 1).unwrap();
-    assert_violation("voted twice in quorum epoch", votes(2, 2));
-    votes(3, 2).unwrap();
-    assert_violation("the voter's epoch of", votes(2, 1));
-}
-
-#[test]
-fn a_producer_id_is_assigned_once() {
-    let mut oracle = oracle();
-    let broker = broker(5, 5);
-    let mut gives = |id| {
-        let body =
-            InitProducerIdResponse { producer_id: ProducerId(id), ..Default::default() }.into();
-        oracle.on_effect(
-            1,
-            1,
-            broker.view(),
-            &Effect::Reply { conn: ConnId(1), correlation: CorrelationId(0), version: 0, body },
-        );
-        last_violation(&mut oracle)
-    };
-    gives(7).unwrap();
-    gives(8).unwrap();
-    assert_violation("producer id 7 was assigned twice: to 1, then to 1", gives(7));
-}
-
-#[test]
-fn voters_change_only_when_the_leaders_epoch_and_the_last_change_are_committed() {
-    let voters = |count| (1..=count).map(|id| (BrokerId(id), DISK)).collect();
-    let content = [(Offset(0), entry(2, 10)), (Offset(2), entry(4, 11)), (Offset(4), entry(5, 12))]
-        .into_iter()
-        .collect();
-    let mut oracle = oracle();
-    let voters = [(Offset(2), voters(2)), (Offset(4), voters(3))].into();
-    oracle.node_mut(1).replicas.insert(View::METADATA, Replica { content, voters, ..replica() });
-    let changes = |epoch_start, high| {
-        let mut partition = leading(high, Commit::Quorum);
-        partition.leader_mut().unwrap().epoch_start = Offset(epoch_start);
-        oracle.check_voter_changes(1, &partition, Offset(4))
-    };
-    changes(0, 4).unwrap();
-    assert_violation(
-        "voter change at offset 4 is too early: the high watermark is 2",
-        changes(0, 2),
-    );
-    assert_violation(
-        "voter change at offset 4 is too early: the high watermark is 4",
-        changes(4, 4),
-    );
-}
-
-#[test]
-fn a_node_uses_the_voter_set_in_its_log() {
-    let named = |id| {
-        let mut oracle = oracle();
-        let voters = [(Offset(2), [(BrokerId(id), DISK)].into())].into();
-        oracle.node_mut(1).replicas.insert(View::METADATA, Replica { voters, ..replica() });
-        oracle.check_voters(1, broker(5, 5).view())
-    };
-    named(1).unwrap();
-    assert_violation("but its metadata log has", named(2));
-}
-
-#[test]
-fn a_new_quorum_leader_has_all_committed_records() {
-    let elected = |end| {
-        let mut oracle = oracle();
-        oracle.on_formatted(1, DISK);
-        oracle.votes.assign((DISK, LeaderEpoch(2)), (BrokerId(1), DISK)).unwrap();
-        oracle
-            .committed_logs
-            .entry(View::METADATA)
-            .or_default()
-            .compare(&mut replica(), Offset(5), true)
-            .unwrap();
-        oracle
-            .node_mut(1)
-            .replicas
-            .insert(View::METADATA, Replica { end: Offset(end), ..replica() });
-        oracle.check_new_quorum_leader(1, LeaderEpoch(2))
-    };
-    elected(5).unwrap();
-    assert_violation(
-        "elected leader of the metadata quorum in epoch 2: its log ends at 2, below the high \
-         watermark 5",
-        elected(2),
-    );
-}
-
-#[test]
-fn a_log_is_cleaned_only_where_it_is_committed_and_sealed() {
-    let terms = log(0).clean_options(&following(0, 0).config, Timestamp(0), 0, false);
-    let cleans = |active, until| {
-        oracle().check_cleaning(
-            1,
-            broker(active, 9).view(),
-            (Ticket(0), LogId(0)),
-            (Offset(until), Offset::ZERO),
-            &terms,
-        )
-    };
-    cleans(7, 5).unwrap();
-    assert_violation("compacted up to offset 7, but the high watermark is 5", cleans(7, 7));
-    assert_violation(
-        "compacted up to offset 5, but the high watermark is 5 and the active segment starts at 3",
-        cleans(3, 5),
-    );
-}
-
 /// Checks whether two replicas of `t-0` have converged.
 fn settled(mut oracle: Oracle, replicas: [Replica; 2]) -> Verdict {
     for (node, replica) in (1..).zip(replicas) {
-        oracle.node_mut(node).replicas.insert(T, replica);
+        oracle.facts.node_mut(node).replicas.insert(T, replica);
     }
     oracle.compare_replicas(T, image(&[topic(), partition_record(0, 2)]).partition(T).unwrap())
 }
@@ -803,8 +459,8 @@ pub(super) fn compacting(whole: &Replica) -> Oracle {
     let mut oracle = oracle();
     let mut committed_log = CommittedLog { keys: Some(Keys::default()), ..CommittedLog::default() };
     committed_log.compare(&mut whole.clone(), whole.end, true).unwrap();
-    oracle.committed_logs.insert(T, committed_log);
-    oracle.node_mut(1).replicas.insert(T, whole.clone());
+    oracle.facts.committed_logs.insert(T, committed_log);
+    oracle.facts.node_mut(1).replicas.insert(T, whole.clone());
     oracle
 }
 
@@ -823,15 +479,16 @@ fn replaying_the_metadata_log_gives_the_image_of_the_nodes() {
     let mut oracle = oracle();
     let batch = record::batch(&[topic()], Timestamp(0)).stamp(Offset::ZERO, LeaderEpoch(1));
     oracle
+        .facts
         .committed_logs
         .entry(View::METADATA)
         .or_default()
         .content
         .insert(Offset::ZERO, LogEntry::of(&batch));
-    oracle.applied = Offset(1);
-    oracle.image = image(&[topic()]);
+    oracle.facts.applied = Offset(1);
+    oracle.facts.image = image(&[topic()]);
     oracle.check_metadata_replay().unwrap();
-    oracle.image = Image::default();
+    oracle.facts.image = Image::default();
     assert_violation(
         "replaying the metadata log up to offset 1 gives a different image",
         oracle.check_metadata_replay(),

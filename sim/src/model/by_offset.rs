@@ -100,10 +100,6 @@ impl<V> ByOffset<V> {
         self.range(..)
     }
 
-    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
-    }
-
     pub(crate) fn first_key_value(&self) -> Option<(&Offset, &V)> {
         self.iter().next()
     }

@@ -3,8 +3,10 @@
 //!
 //! Rebalances are covered by `progress`: one without a cause fails a canary's operation.
 
-use super::Rule;
-use super::facts::{Facts, Leadership, node_of, ns};
+use crate::check::Facts;
+use crate::check::facts::{node_of, partitions};
+use crate::check::rule::{Node, Rule};
+use crate::check::run::{Leadership, Planned, ns};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::world::health::Outage;
 use klamm_explore::show;
@@ -20,7 +22,9 @@ use std::time::Duration;
 const TWO_LONG_POLLS: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Causes {
+pub(crate) struct Causes {
+    /// The active controller after the previous event.
+    controller: Option<Leadership>,
     /// When each replica of a new partition got its directory, if the nodes may pass for Kafka. It
     /// fetches only once it has learned that, and Kafka 3.9 holds a commit back for one long poll.
     /// With the long poll of the leader, that is the shortest lag time.
@@ -28,7 +32,12 @@ pub(super) struct Causes {
 }
 
 impl Rule for Causes {
-    fn on_election(&mut self, facts: Facts<'_>, previous: Leadership) -> Verdict {
+    fn after_event(&mut self, node: Node<'_>) -> Verdict {
+        let Some(facts) = node.facts.planned() else { return Ok(()) };
+        let previous = std::mem::replace(&mut self.controller, facts.controller);
+        let deposed =
+            previous.filter(|it| facts.controller.is_some_and(|now| now.epoch != it.epoch));
+        let Some(previous) = deposed else { return Ok(()) };
         // Nodes that a fault has left behind keep starting elections for a while.
         let since =
             previous.last_seen.saturating_sub(ns(2 * facts.bounds.quorum_fetch + REQUEST_TIMEOUT));
@@ -42,7 +51,8 @@ impl Rule for Causes {
         ))
     }
 
-    fn on_metadata(&mut self, facts: Facts<'_>, before: &Image) -> Verdict {
+    fn on_metadata(&mut self, facts: &Facts, before: &Image) -> Verdict {
+        let Some(facts) = facts.planned() else { return Ok(()) };
         let is_fenced = |id: &&BrokerId| before.is_active(**id) && !facts.image.is_active(**id);
         if let Some(id) =
             facts.image.brokers().keys().filter(is_fenced).find(|id| !may_be_fenced(facts, **id))
@@ -51,30 +61,27 @@ impl Rule for Causes {
                 "broker {id} was fenced, although it and the controller were healthy"
             ));
         }
-        for topic in facts.image.changed_topics(before) {
-            for (index, after) in &topic.partitions {
-                let id = PartitionId { topic: topic.id, index: *index };
-                let Some(former) = before.partition(id) else { continue };
-                let is_assigned = |member: &&BrokerId| {
-                    former.directory(**member) == Some(UNASSIGNED)
-                        && after.directory(**member) != Some(UNASSIGNED)
-                };
-                let assigned =
-                    former.isr.iter().filter(is_assigned).filter(|_| facts.plan.kafka.is_some());
-                self.assigned.extend(assigned.map(|member| ((id, *member), facts.now)));
-                let since = facts.ago(TWO_LONG_POLLS + facts.bounds.slack);
-                let is_starting =
-                    |member| self.assigned.get(&(id, member)).is_some_and(|at| *at >= since);
-                explain(facts, former, after, is_starting).map_err(|what| {
-                    format!("{}-{index}: {what} {}", topic.name, show::partition(after))
-                })?;
-            }
+        for (topic, id, after) in partitions(facts.image.changed_topics(before)) {
+            let Some(former) = before.partition(id) else { continue };
+            let is_assigned = |member: &&BrokerId| {
+                former.directory(**member) == Some(UNASSIGNED)
+                    && after.directory(**member) != Some(UNASSIGNED)
+            };
+            let assigned =
+                former.isr.iter().filter(is_assigned).filter(|_| facts.plan.kafka.is_some());
+            self.assigned.extend(assigned.map(|member| ((id, *member), facts.now)));
+            let since = facts.ago(TWO_LONG_POLLS + facts.bounds.slack);
+            let is_starting =
+                |member| self.assigned.get(&(id, member)).is_some_and(|at| *at >= since);
+            explain(facts, former, after, is_starting).map_err(|what| {
+                format!("{topic}-{}: {what} {}", id.index, show::partition(after))
+            })?;
         }
         Ok(())
     }
 }
 
-fn may_be_fenced(facts: Facts<'_>, broker: BrokerId) -> bool {
+fn may_be_fenced(facts: Planned<'_>, broker: BrokerId) -> bool {
     // A heartbeat that was lost in a fault is given up after the request timeout.
     let since = facts.ago(facts.bounds.session + REQUEST_TIMEOUT + facts.bounds.slack);
     // A controller that has failed permanently fences no broker, and every broker must find its
@@ -93,7 +100,7 @@ fn may_be_fenced(facts: Facts<'_>, broker: BrokerId) -> bool {
 }
 
 fn explain(
-    facts: Facts<'_>,
+    facts: Planned<'_>,
     before: &Partition,
     after: &Partition,
     is_starting: impl Fn(BrokerId) -> bool,

@@ -1,21 +1,22 @@
 //! A broker that restarts on an idle cluster proves its clean shutdown with its previous epoch, and
 //! so stays electable (KIP-966).
 
-use super::facts::Facts;
-use super::{Exchange, Rule};
+use crate::check::exchanges::Exchange;
+use crate::check::rule::{Node, Rule};
+use crate::check::run::Planned;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
-pub(super) struct CleanRestart {
+pub(crate) struct CleanRestart {
     /// The broker epochs when the cluster became idle.
     epochs: SortedMap<BrokerId, i64>,
 }
 
 impl Rule for CleanRestart {
-    fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
+    fn on_tick(&mut self, facts: Planned<'_>) -> Verdict {
         if !facts.health.is_idle() {
             self.epochs.clear();
         } else if self.epochs.is_empty() {
@@ -25,7 +26,7 @@ impl Rule for CleanRestart {
         Ok(())
     }
 
-    fn on_response(&mut self, _: Facts<'_>, exchange: &Exchange, _: &Response) -> Verdict {
+    fn on_response(&mut self, _: Node<'_>, exchange: &Exchange, _: &Response) -> Verdict {
         let Request::BrokerRegistration(request) = &exchange.request else { return Ok(()) };
         match self
             .epochs

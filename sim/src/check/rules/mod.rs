@@ -1,282 +1,288 @@
-//! Rules about time, causes and promises. Each sees a run's requests, responses, metadata changes and faults,
-//! on both tiers.
+//! All checks, and the dispatch of events to them.
 //!
-//! To add one, implement [`Rule`] in a file of its own, and list it in [`all`]. Its name prefixes
-//! its violations.
+//! To add one, implement [`Rule`] in a file of its own, and list it below according to how long its
+//! state lives. Each entry has the prefix of its violations.
 
+mod access;
+mod batches;
+mod broker_reports;
+pub(super) mod bucket;
 mod causes;
 mod clean_restart;
+mod cleaning;
+mod clocks;
+mod configs;
+pub(super) mod coordinators;
+mod copies;
+mod corruption_reports;
 mod decisions;
 mod delete_records;
 mod electable;
-mod facts;
+mod elections;
+mod epochs;
+mod fetch_responses;
+mod kafka_compat;
+mod last_known_elr;
+mod log_start;
+mod markers;
+mod metadata;
+mod min_isr;
 mod placement;
+mod producer_ids;
+mod producers;
 mod progress;
+mod quotas;
 mod refusals;
+mod replacement;
+mod replication;
 mod response_shape;
 mod response_time;
+pub(super) mod responses;
+mod retention;
 mod share_start;
+mod shutdown_files;
+mod sole_copy;
+mod stale_logs;
+#[cfg(test)]
+mod tests;
 mod timeouts;
+mod voters;
 mod wrong_bucket;
 
-pub(super) use facts::Run;
-
-use decisions::Decisions;
-use facts::{Facts, Leadership};
-use klamm_core::broker::{Effect, Input, View};
+use super::Facts;
+use super::rule::Rule;
+use super::run::Planned;
+use crate::model::reference::Reference;
 use klamm_log::partition::Partition;
-use klamm_metadata::controller::Image;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{ConnId, CorrelationId};
-use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::{Request, RequestHeader, Response};
-use std::collections::VecDeque;
-use std::panic::{RefUnwindSafe, UnwindSafe};
+use klamm_protocol::id::PartitionIndex;
 
 /// The time between two calls of [`Rule::on_tick`], in ns.
 const TICK: u64 = 100_000_000;
 
-fn all() -> Vec<(&'static str, Box<dyn Rule>)> {
-    vec![
-        ("causes", Box::new(causes::Causes::default())),
-        ("clean-restart", Box::<clean_restart::CleanRestart>::default()),
-        ("delete-records", Box::<delete_records::DeleteRecords>::default()),
-        ("electable", Box::new(electable::Electable)),
-        ("placement", Box::<placement::Placement>::default()),
-        ("progress", Box::<progress::Progress>::default()),
-        ("response-shape", Box::new(response_shape::ResponseShape)),
-        ("response-time", Box::new(response_time::ResponseTime)),
-        ("share-start", Box::<share_start::ShareStart>::default()),
-        ("timeouts", Box::<timeouts::Timeouts>::default()),
-    ]
+/// The prefix that also names the node of the event, and its partition if it has one.
+const INVARIANT: &str = "invariant: ";
+
+/// Defines a list of rules. Its `each` is inlined, so that every call of a hook is static, and the
+/// compiler removes those that a rule does not implement.
+macro_rules! rules {
+    ($(#[$doc:meta])* $list:ident { $($name:ident: $rule:ty = $prefix:expr,)* }) => {
+        $(#[$doc])*
+        #[derive(Debug, Default)]
+        pub(super) struct $list {
+            $(pub(super) $name: $rule,)*
+        }
+
+        impl $list {
+            #[inline(always)]
+            fn each(&mut self, event: &mut Event<'_>, hook: &impl Fn(&mut dyn Rule) -> Verdict) {
+                $(event.judge($prefix, hook(&mut self.$name));)*
+            }
+        }
+    };
 }
 
-/// The bounds are those of the public `Oracle`, which holds the rules.
-trait Rule: std::fmt::Debug + Send + Sync + UnwindSafe + RefUnwindSafe {
-    /// A node responds to a request. Fetches of replicas are left out.
-    fn on_response(&mut self, _: Facts<'_>, _: &Exchange, _: &Response) -> Verdict {
-        Ok(())
-    }
-
-    /// The same, with the state of the node that responds.
-    fn on_promise(&mut self, _: View<'_>, _: &Exchange, _: &Response) -> Verdict {
-        Ok(())
-    }
-
-    /// An event has changed a node's replica.
-    fn on_replica(&mut self, _: View<'_>, _: &Partition) {}
-
-    /// A batch of this topic is committed.
-    fn on_commit(&mut self, _topic: &str, _: &Batch) {}
-
-    /// All responses, changes and commits of a node's event have been passed on.
-    fn after_event(&mut self) -> Verdict {
-        Ok(())
-    }
-
-    /// Called on each tick for the oldest request of each connection.
-    fn on_waiting(&mut self, _: Facts<'_>, _: &Exchange) -> Verdict {
-        Ok(())
-    }
-
-    /// The newest metadata was `before`.
-    fn on_metadata(&mut self, _: Facts<'_>, _before: &Image) -> Verdict {
-        Ok(())
-    }
-
-    /// Another controller has become active, or the same one in a new epoch.
-    fn on_election(&mut self, _: Facts<'_>, _previous: Leadership) -> Verdict {
-        Ok(())
-    }
-
-    fn on_tick(&mut self, _: Facts<'_>) -> Verdict {
-        Ok(())
-    }
-
-    /// Whether it still waits for the cluster to recover from the outage.
-    fn is_pending(&self, _: Facts<'_>) -> bool {
-        false
+rules! {
+    /// The rules that see all nodes.
+    ClusterRules {
+        clocks: clocks::Clocks = INVARIANT,
+        batches: batches::Batches = INVARIANT,
+        reference: Reference = INVARIANT,
+        producers: producers::Producers = INVARIANT,
+        metadata: metadata::Metadata = INVARIANT,
+        last_known_elr: last_known_elr::LastKnownElr = INVARIANT,
+        replication: replication::Replication = INVARIANT,
+        voters: voters::VoterSets = INVARIANT,
+        elections: elections::Elections = INVARIANT,
+        cleaning: cleaning::Cleaning = INVARIANT,
+        sole_copy: sole_copy::SoleCopy = INVARIANT,
+        corruption_reports: corruption_reports::CorruptionReports = INVARIANT,
+        fetch_responses: fetch_responses::FetchResponses = INVARIANT,
+        kafka_compat: kafka_compat::KafkaCompat = INVARIANT,
+        producer_ids: producer_ids::ProducerIds = INVARIANT,
+        access: access::Access = "security: ",
     }
 }
 
-/// A request that a node has received. Times are in ns.
-#[derive(Debug)]
-struct Exchange {
-    node: u32,
-    correlation: CorrelationId,
-    request: Request,
-    arrived: u64,
-    /// When the requests before it on its connection had been answered.
-    first_since: u64,
+rules! {
+    /// The rules that see all nodes, and only in a run with a plan.
+    PlannedRules {
+        causes: causes::Causes = "causes: ",
+        clean_restart: clean_restart::CleanRestart = "clean-restart: ",
+        delete_records: delete_records::DeleteRecords = "delete-records: ",
+        electable: electable::Electable = "electable: ",
+        placement: placement::Placement = "placement: ",
+        progress: progress::Progress = "progress: ",
+        response_shape: response_shape::ResponseShape = "response-shape: ",
+        response_time: response_time::ResponseTime = "response-time: ",
+        share_start: share_start::ShareStart = "share-start: ",
+        timeouts: timeouts::Timeouts = "timeouts: ",
+    }
 }
 
-/// All rules, and what they know of the run.
-#[derive(Debug)]
+rules! {
+    /// The rules that see one node, until its disk is formatted.
+    DiskRules {
+        retention: retention::Retention = INVARIANT,
+        log_start: log_start::LogStart = INVARIANT,
+        replacement: replacement::Replacement = INVARIANT,
+        broker_reports: broker_reports::BrokerReports = INVARIANT,
+    }
+}
+
+rules! {
+    /// The rules that see one process of a node.
+    ProcessRules {
+        configs: configs::Configs = INVARIANT,
+        min_isr: min_isr::MinIsr = INVARIANT,
+        markers: markers::Markers = INVARIANT,
+        stale_logs: stale_logs::Creations = INVARIANT,
+        copies: copies::Copies = INVARIANT,
+        epochs: epochs::EpochCheckpoints = INVARIANT,
+        shutdown_files: shutdown_files::ShutdownFiles = INVARIANT,
+        refusals: refusals::Refusals = "refusals: ",
+        wrong_bucket: wrong_bucket::WrongBucket = "bucket: ",
+        // Each of its parts has its own prefix.
+        decisions: decisions::Decisions = "",
+    }
+}
+
+/// The state of all rules.
+#[derive(Debug, Default)]
 pub(super) struct Rules {
-    pub(super) run: Run,
-    rules: Vec<(&'static str, Box<dyn Rule>)>,
-    waiting: SortedMap<(u32, ConnId), VecDeque<Exchange>>,
-    decisions: SortedMap<u32, Decisions>,
-    refusals: SortedMap<u32, refusals::Refusals>,
-    buckets: SortedMap<u32, wrong_bucket::WrongBucket>,
+    pub(super) cluster: ClusterRules,
+    pub(super) planned: Option<PlannedRules>,
+    pub(super) bucket: Option<bucket::BucketState>,
+    pub(super) coordinators: Option<coordinators::Coordinators>,
+    nodes: SortedMap<u32, Box<(DiskRules, ProcessRules)>>,
     next_tick: u64,
-    pub(super) violations: Vec<String>,
+    pub(super) violations: Violations,
 }
 
 impl Rules {
-    pub(super) fn new(run: Run) -> Self {
-        Self {
-            run,
-            rules: all(),
-            waiting: SortedMap::new(),
-            decisions: SortedMap::new(),
-            refusals: SortedMap::new(),
-            buckets: SortedMap::new(),
-            next_tick: 0,
-            violations: Vec::new(),
-        }
+    pub(super) fn of_disk(&mut self, node: u32) -> &mut DiskRules {
+        &mut self.nodes.entry(node).or_default().0
     }
 
-    fn each(&mut self, image: &Image, mut call: impl FnMut(&mut dyn Rule, Facts<'_>) -> Verdict) {
-        for (name, rule) in &mut self.rules {
-            if let Err(what) = call(rule.as_mut(), Facts::new(&self.run, image)) {
-                self.violations.push(format!("{name}: {what}"));
-            }
-        }
+    pub(super) fn of_process(&mut self, node: u32) -> &mut ProcessRules {
+        &mut self.nodes.entry(node).or_default().1
     }
 
-    pub(super) fn advance(&mut self, now: u64, image: &Image) {
-        self.run.now = now;
-        if now >= self.next_tick {
-            self.next_tick = now + TICK;
-            let waiting = std::mem::take(&mut self.waiting);
-            self.each(image, |rule, facts| {
-                rule.on_tick(facts)?;
-                waiting
-                    .values()
-                    .filter_map(VecDeque::front)
-                    .try_for_each(|exchange| rule.on_waiting(facts, exchange))
-            });
-            self.waiting = waiting;
-        }
-    }
-
-    pub(super) fn on_input(&mut self, node: u32, input: &Input) {
-        self.decisions.entry(node).or_default().on_input(input);
-        self.refusals.entry(node).or_default().on_input(self.run.now, input);
-        self.buckets.entry(node).or_default().on_input(input);
-    }
-
-    pub(super) fn on_effect(&mut self, node: u32, view: View<'_>, effect: &Effect) {
-        self.decisions.entry(node).or_default().on_effect(view, effect);
-        self.violations.extend(self.buckets.entry(node).or_default().on_effect(effect).err());
+    pub(super) fn on_formatted(&mut self, facts: &Facts, node: u32) {
+        self.nodes.remove(&node);
+        self.inform(node, |rule| rule.on_formatted(facts, node));
     }
 
     /// A new process has started. What reached the node while it was down is void.
     pub(super) fn on_start(&mut self, node: u32) {
-        self.decisions.remove(&node);
-        self.refusals.remove(&node);
-        self.buckets.remove(&node);
+        *self.of_process(node) = ProcessRules::default();
+        self.inform(node, |rule| rule.on_start(node));
     }
 
-    pub(super) fn on_request(
+    pub(super) fn tick(&mut self, facts: Planned<'_>) {
+        if facts.now >= self.next_tick
+            && let Some(planned) = &mut self.planned
+        {
+            self.next_tick = facts.now + TICK;
+            let mut event = Event { node: None, partition: None, violations: &mut self.violations };
+            planned.each(&mut event, &|rule| rule.on_tick(facts));
+        }
+    }
+
+    /// Calls a hook of each rule that sees this node.
+    pub(super) fn notify(&mut self, node: u32, hook: impl Fn(&mut dyn Rule) -> Verdict) {
+        self.dispatch(node, None, hook);
+    }
+
+    /// The same for a hook that concerns one partition.
+    pub(super) fn notify_in(
         &mut self,
         node: u32,
-        conn: ConnId,
-        header: &RequestHeader,
-        request: &Request,
+        partition: (&str, PartitionIndex),
+        hook: impl Fn(&mut dyn Rule) -> Verdict,
     ) {
-        self.run.on_request(header, request);
-        if !is_replica_fetch(request)
-            && !matches!(request, Request::Produce(produce) if produce.acks == 0)
-        {
-            let now = self.run.now;
-            let correlation = header.correlation;
-            let exchange = Exchange {
-                node,
-                correlation,
-                request: request.clone(),
-                arrived: now,
-                first_since: now,
-            };
-            self.waiting.entry((node, conn)).or_default().push_back(exchange);
-        }
+        self.dispatch(node, Some(partition), hook);
     }
 
-    pub(super) fn on_response(
+    /// The same for a hook that cannot fail.
+    pub(super) fn inform(&mut self, node: u32, hook: impl Fn(&mut dyn Rule)) {
+        self.notify(node, |rule| {
+            hook(rule);
+            Ok(())
+        });
+    }
+
+    fn dispatch(
         &mut self,
-        (node, conn, correlation): (u32, ConnId, CorrelationId),
-        view: View<'_>,
-        image: &Image,
-        response: &Response,
+        node: u32,
+        partition: Option<(&str, PartitionIndex)>,
+        hook: impl Fn(&mut dyn Rule) -> Verdict,
     ) {
-        let Some(queue) = self.waiting.get_mut(&(node, conn)) else { return };
-        let exchange = queue.pop_front_if(|exchange| exchange.correlation == correlation);
-        if let Some(next) = queue.front_mut() {
-            next.first_since = self.run.now;
+        let event = &mut Event { node: Some(node), partition, violations: &mut self.violations };
+        let (disk, process) = &mut **self.nodes.entry(node).or_default();
+        disk.each(event, &hook);
+        self.cluster.each(event, &hook);
+        if let Some(bucket) = &mut self.bucket {
+            event.judge(INVARIANT, hook(bucket));
         }
-        if queue.is_empty() {
-            self.on_closed(node, conn);
+        if let Some(coordinators) = &mut self.coordinators {
+            event.judge(INVARIANT, hook(coordinators));
         }
-        if let Some(exchange) = exchange {
-            self.each(image, |rule, facts| {
-                rule.on_response(facts, &exchange, response)?;
-                rule.on_promise(view, &exchange, response)
-            });
-            let verdict = self.refusals.entry(node).or_default().on_response(
-                self.run.now,
-                view,
-                &exchange,
-                response,
-            );
-            if let Err(what) = verdict {
-                self.violations.push(format!("refusals: {what}"));
-            }
+        process.each(event, &hook);
+        if let Some(planned) = &mut self.planned {
+            planned.each(event, &hook);
         }
     }
 
-    pub(super) fn on_replica(&mut self, view: View<'_>, partition: &Partition) {
-        self.rules.iter_mut().for_each(|(_, rule)| rule.on_replica(view, partition));
+    /// Reports a broken invariant of a node.
+    pub(super) fn report(&mut self, node: u32, verdict: Verdict) {
+        self.violations.add(INVARIANT, verdict.map_err(|what| format!("node {node}: {what}")));
     }
 
-    pub(super) fn on_commit(&mut self, topic: &str, batch: &Batch) {
-        self.rules.iter_mut().for_each(|(_, rule)| rule.on_commit(topic, batch));
-    }
-
-    pub(super) fn after_event(&mut self, image: &Image) {
-        self.each(image, |rule, _| rule.after_event());
-    }
-
-    pub(super) fn on_closed(&mut self, node: u32, conn: ConnId) {
-        self.waiting.remove(&(node, conn));
-    }
-
-    pub(super) fn on_exit(&mut self, node: u32) {
-        self.run.health.set_serving(self.run.now, node, false);
-        self.waiting.retain(|(of, _), _| *of != node);
-    }
-
-    pub(super) fn on_metadata(&mut self, before: &Image, image: &Image) {
-        self.each(image, |rule, facts| rule.on_metadata(facts, before));
-    }
-
-    pub(super) fn on_view(&mut self, node: u32, view: View<'_>, image: &Image) {
-        self.violations
-            .extend(self.decisions.entry(node).or_default().on_view(view, &self.run.bounds).err());
-        self.refusals.entry(node).or_default().on_view(self.run.now, view);
-        self.buckets.entry(node).or_default().on_view(view);
-        if let Some(previous) = self.run.on_view(node, view) {
-            self.each(image, |rule, facts| rule.on_election(facts, previous));
-        }
-    }
-
-    pub(super) fn is_pending(&self, image: &Image) -> bool {
-        self.rules.iter().any(|(_, rule)| rule.is_pending(Facts::new(&self.run, image)))
+    /// The same for one of its replicas.
+    pub(super) fn report_in(&mut self, node: u32, partition: &Partition, verdict: Verdict) {
+        self.report(node, verdict.map_err(|what| format!("{}: {what}", partition.folder())));
     }
 }
 
-fn is_replica_fetch(request: &Request) -> bool {
-    let Request::Fetch(fetch) = request else { return false };
-    fetch.replica_id.0 >= 0 || fetch.replica_state.replica_id.0 >= 0
+#[derive(Debug, Default)]
+pub(super) struct Violations(Vec<String>);
+
+impl Violations {
+    pub(super) fn add(&mut self, prefix: &str, verdict: Verdict) {
+        if let Err(what) = verdict {
+            self.0.push(format!("{prefix}{what}"));
+        }
+    }
+
+    pub(super) fn take(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.0)
+    }
+}
+
+/// Where an event happens, and where its violations go.
+struct Event<'a> {
+    node: Option<u32>,
+    partition: Option<(&'a str, PartitionIndex)>,
+    violations: &'a mut Violations,
+}
+
+impl Event<'_> {
+    #[inline(always)]
+    fn judge(&mut self, prefix: &str, verdict: Verdict) {
+        if let Err(what) = verdict {
+            self.fail(prefix, &what);
+        }
+    }
+
+    #[cold]
+    fn fail(&mut self, prefix: &str, what: &str) {
+        let place = match (self.node.filter(|_| prefix == INVARIANT), self.partition) {
+            (Some(node), Some((topic, index))) => format!("node {node}: {topic}-{index}: "),
+            (Some(node), None) => format!("node {node}: "),
+            (None, _) => String::new(),
+        };
+        self.violations.0.push(format!("{prefix}{place}{what}"));
+    }
 }

@@ -1,7 +1,9 @@
 //! A new topic can have a replica on every registered broker, whether that runs or not.
 
-use super::facts::Facts;
-use super::{Exchange, Rule};
+use crate::check::Facts;
+use crate::check::exchanges::Exchange;
+use crate::check::rule::{Node, Rule};
+use crate::check::run::Planned;
 use klamm_metadata::controller::Image;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::error::ErrorCode;
@@ -9,7 +11,7 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::{Request, Response};
 
 #[derive(Debug, Default)]
-pub(super) struct Placement {
+pub(crate) struct Placement {
     /// A metadata offset that covers the last change of the set of brokers.
     changed_by: Option<Offset>,
     /// Since when all nodes have applied that offset, so that not even a deposed controller counts
@@ -18,14 +20,14 @@ pub(super) struct Placement {
 }
 
 impl Rule for Placement {
-    fn on_metadata(&mut self, facts: Facts<'_>, before: &Image) -> Verdict {
+    fn on_metadata(&mut self, facts: &Facts, before: &Image) -> Verdict {
         if before.brokers().len() != facts.image.brokers().len() {
             *self = Self::default();
         }
         Ok(())
     }
 
-    fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
+    fn on_tick(&mut self, facts: Planned<'_>) -> Verdict {
         self.changed_by = self.changed_by.or_else(|| facts.applied.values().max().copied());
         if facts.applied.values().min().copied() >= self.changed_by {
             self.known_since.get_or_insert(facts.now);
@@ -33,18 +35,13 @@ impl Rule for Placement {
         Ok(())
     }
 
-    fn on_response(
-        &mut self,
-        facts: Facts<'_>,
-        exchange: &Exchange,
-        response: &Response,
-    ) -> Verdict {
+    fn on_response(&mut self, node: Node<'_>, exchange: &Exchange, response: &Response) -> Verdict {
         let (Request::CreateTopics(request), Response::CreateTopics(response)) =
             (&exchange.request, response)
         else {
             return Ok(());
         };
-        let brokers = facts.image.brokers().len();
+        let brokers = node.facts.image.brokers().len();
         let fits = request.topics.iter().all(|topic| {
             usize::try_from(topic.replication_factor).is_ok_and(|factor| factor <= brokers)
         });

@@ -5,8 +5,9 @@
 //! - **Steadiness**: after a clean success, the next one neither fails nor is slow, unless a fault
 //!   or a metadata change affects its partitions.
 
-use super::Rule;
-use super::facts::{Facts, node_of, ns};
+use crate::check::facts::node_of;
+use crate::check::rule::Rule;
+use crate::check::run::{Planned, ns};
 use crate::workload::canary;
 use crate::workload::operation::{Needs, Operation};
 use crate::world::health::Outage;
@@ -26,7 +27,7 @@ const SUCCESSES: u32 = SLOW_IN_A_ROW + 1;
 type Name = (&'static str, i32);
 
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     canaries: SortedMap<&'static str, Canary>,
     partitions: SortedMap<Name, Settling>,
 }
@@ -51,7 +52,7 @@ struct Settling {
 }
 
 impl Rule for Progress {
-    fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
+    fn on_tick(&mut self, facts: Planned<'_>) -> Verdict {
         let mut all = facts.operations.lock();
         self.canaries.retain(|name, _| all.contains_key(name));
         for (name, operations) in all.iter_mut() {
@@ -65,8 +66,11 @@ impl Rule for Progress {
         }
         Ok(())
     }
+}
 
-    fn is_pending(&self, facts: Facts<'_>) -> bool {
+impl Progress {
+    /// Whether a canary still has to succeed after the outage.
+    pub(crate) fn is_pending(&self, facts: Planned<'_>) -> bool {
         let is_done = |name| {
             self.canaries
                 .get(name)
@@ -74,10 +78,8 @@ impl Rule for Progress {
         };
         facts.operations.lock().keys().any(|name| !is_done(name))
     }
-}
 
-impl Progress {
-    fn watch(&mut self, facts: Facts<'_>, name: Name) {
+    fn watch(&mut self, facts: Planned<'_>, name: Name) {
         let Some(state) = partition(facts, name) else { return };
         if self.partitions.get(&name).is_none_or(|known| known.state != *state) {
             let offset = facts.applied.values().copied().max().unwrap_or_default();
@@ -91,7 +93,7 @@ impl Progress {
         }
     }
 
-    fn check(&mut self, facts: Facts<'_>, name: &'static str, operation: &Operation) -> Verdict {
+    fn check(&mut self, facts: Planned<'_>, name: &'static str, operation: &Operation) -> Verdict {
         let ended = operation.finished.map_or(facts.now, |(at, _)| at);
         check_recovery(facts, operation, ended)?;
         let clean_since = self.canaries.entry(name).or_default().clean_since;
@@ -132,7 +134,7 @@ impl Progress {
     }
 
     /// Whether nothing has happened since then that may delay or fail the operation.
-    fn is_undisturbed(&self, facts: Facts<'_>, operation: &Operation, since: u64) -> bool {
+    fn is_undisturbed(&self, facts: Planned<'_>, operation: &Operation, since: u64) -> bool {
         let since = since.saturating_sub(ns(facts.bounds.slack));
         let outage = facts.health.outage();
         let is_undisturbed = |name| {
@@ -162,7 +164,7 @@ impl Progress {
     }
 }
 
-fn check_recovery(facts: Facts<'_>, operation: &Operation, ended: u64) -> Verdict {
+fn check_recovery(facts: Planned<'_>, operation: &Operation, ended: u64) -> Verdict {
     let others = facts.plan.nodes().filter(|node| facts.health.victim() != Some(*node));
     let outage = facts.health.outage();
     let since = operation
@@ -195,7 +197,7 @@ fn check_recovery(facts: Facts<'_>, operation: &Operation, ended: u64) -> Verdic
 }
 
 /// Whether enough replicas are left for it in the outage, if there is one.
-fn is_possible(facts: Facts<'_>, operation: &Operation) -> bool {
+fn is_possible(facts: Planned<'_>, operation: &Operation) -> bool {
     let Some((_, outage)) = facts.health.outage() else { return true };
     let has_enough = |name: &Name| {
         let Some(state) = partition(facts, *name) else { return true };
@@ -223,12 +225,12 @@ fn is_possible(facts: Facts<'_>, operation: &Operation) -> bool {
     operation.partitions.iter().all(has_enough) && has_brokers && !are_apart
 }
 
-fn partition<'a>(facts: Facts<'a>, (topic, index): Name) -> Option<&'a Partition> {
+fn partition<'a>(facts: Planned<'a>, (topic, index): Name) -> Option<&'a Partition> {
     facts.image.topic(topic)?.partitions.get(&PartitionIndex(index))
 }
 
 /// The replicas, without the one that the outage has taken.
-fn needed(facts: Facts<'_>, state: &Partition) -> impl Iterator<Item = u32> {
+fn needed(facts: Planned<'_>, state: &Partition) -> impl Iterator<Item = u32> {
     let victim = facts.health.victim();
     state.replicas.iter().map(|id| node_of(*id)).filter(move |node| victim != Some(*node))
 }

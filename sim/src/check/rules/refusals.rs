@@ -3,7 +3,10 @@
 //!
 //! Clients retry these errors silently, so during a fault no other check would notice a wrong one.
 
-use super::Exchange;
+use crate::check::Facts;
+use crate::check::exchanges::Exchange;
+use crate::check::rule::{Node, Rule};
+use crate::model::with_topics;
 use klamm_core::broker::{Input, View};
 use klamm_log::partition::{Partition, Role};
 use klamm_log::store::StoreFault;
@@ -18,7 +21,7 @@ use std::sync::Arc;
 
 /// The history of one process. Times are in ns.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
+pub(crate) struct Refusals {
     /// The states of each replica, with the time at which each began.
     replicas: SortedMap<PartitionId, Vec<(u64, State)>>,
     /// The name of each of their topics, also after its deletion.
@@ -78,19 +81,57 @@ struct Refusal<'a> {
     has_message: bool,
 }
 
-impl Refusals {
-    pub(super) fn on_input(&mut self, now: u64, input: &Input) {
+impl Rule for Refusals {
+    fn on_input(&mut self, facts: &Facts, _: u32, input: &Input) {
         // `Gone` reports that the log has changed, and is no fault of the disk.
         let is_disk_fault = matches!(
             input,
             Input::Stored { outcome: Err(fault), .. } if *fault != StoreFault::Gone
         );
         if is_disk_fault || matches!(input, Input::Remote { outcome: Err(_), .. }) {
-            self.last_storage_fault = now;
+            self.last_storage_fault = facts.now;
         }
     }
 
-    pub(super) fn on_view(&mut self, now: u64, view: View<'_>) {
+    fn after_event(&mut self, node: Node<'_>) -> Verdict {
+        // Only a run with a plan has exchanges.
+        if node.facts.run.is_some() {
+            self.on_view(node.facts.now, node.view);
+        }
+        Ok(())
+    }
+
+    /// The specification checks the errors of the other APIs.
+    fn on_response(&mut self, node: Node<'_>, exchange: &Exchange, response: &Response) -> Verdict {
+        let mut check = |topic, index, code: ErrorCode, has_message| {
+            if code.is_retriable() {
+                let refusal = Refusal { topic, index, code, has_message };
+                self.check(node.facts.now, node.view, exchange, &refusal)?;
+            }
+            Verdict::Ok(())
+        };
+        if let Response::Produce(produce) = response {
+            for (topic, it) in with_topics(&produce.responses, |it| &it.partition_responses) {
+                let has_message = it.error_message.is_some();
+                check((&topic.name, topic.topic_id), it.index, it.error_code, has_message)?;
+            }
+        } else if let Response::Fetch(fetch) = response {
+            for (topic, it) in with_topics(&fetch.responses, |it| &it.partitions) {
+                check((&topic.topic, topic.topic_id), it.partition_index, it.error_code, false)?;
+            }
+        } else if let Response::ListOffsets(list) = response
+            && matches!(&exchange.request, Request::ListOffsets(it) if it.replica_id.0 < 0)
+        {
+            for (topic, it) in with_topics(&list.topics, |it| &it.partitions) {
+                check((&topic.name, Uuid::ZERO), it.partition_index, it.error_code, false)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Refusals {
+    fn on_view(&mut self, now: u64, view: View<'_>) {
         if std::mem::replace(&mut self.applied, view.applied()) != self.applied {
             self.last_metadata_change = now;
             let removed = self.replicas.iter_mut().filter(|(id, _)| view.partition(**id).is_none());
@@ -115,54 +156,6 @@ impl Refusals {
             now,
             State::of(view, partition),
         );
-    }
-
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the specification checks the errors of the other APIs"
-    )]
-    pub(super) fn on_response(
-        &mut self,
-        now: u64,
-        view: View<'_>,
-        exchange: &Exchange,
-        response: &Response,
-    ) -> Verdict {
-        let mut check = |topic, index, code: ErrorCode, has_message| {
-            if code.is_retriable() {
-                self.check(now, view, exchange, &Refusal { topic, index, code, has_message })
-            } else {
-                Ok(())
-            }
-        };
-        let is_from_client =
-            matches!(&exchange.request, Request::ListOffsets(it) if it.replica_id.0 < 0);
-        match response {
-            Response::Produce(produce) => produce.responses.iter().try_for_each(|topic| {
-                let mut partitions = topic.partition_responses.iter();
-                partitions.try_for_each(|it| {
-                    check(
-                        (&topic.name, topic.topic_id),
-                        it.index,
-                        it.error_code,
-                        it.error_message.is_some(),
-                    )
-                })
-            }),
-            Response::Fetch(fetch) => fetch.responses.iter().try_for_each(|topic| {
-                topic.partitions.iter().try_for_each(|it| {
-                    check((&topic.topic, topic.topic_id), it.partition_index, it.error_code, false)
-                })
-            }),
-            Response::ListOffsets(list) if is_from_client => {
-                list.topics.iter().try_for_each(|topic| {
-                    topic.partitions.iter().try_for_each(|it| {
-                        check((&topic.name, Uuid::ZERO), it.partition_index, it.error_code, false)
-                    })
-                })
-            }
-            _ => Ok(()),
-        }
     }
 
     fn check(

@@ -1,14 +1,14 @@
 //! Rules of the protocol that each response must follow, whatever state the cluster is in.
 
-use super::facts::Facts;
-use super::{Exchange, Rule};
+use crate::check::exchanges::Exchange;
+use crate::check::rule::{Node, Rule};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::Offset;
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
 
-#[derive(Debug)]
-pub(super) struct ResponseShape;
+#[derive(Debug, Default)]
+pub(crate) struct ResponseShape;
 
 /// The number and the sum of the partition indexes in a list of topics.
 macro_rules! partitions {
@@ -21,7 +21,7 @@ macro_rules! partitions {
 }
 
 impl Rule for ResponseShape {
-    fn on_response(&mut self, _: Facts<'_>, exchange: &Exchange, response: &Response) -> Verdict {
+    fn on_response(&mut self, _: Node<'_>, exchange: &Exchange, response: &Response) -> Verdict {
         let broken = if names_same_partitions(&exchange.request, response) {
             broken_rule(response)
         } else {

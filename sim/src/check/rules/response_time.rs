@@ -1,8 +1,9 @@
 //! A healthy node answers a request within the time that the request allows, and reports no timeout
 //! before that time.
 
-use super::facts::{Facts, ns};
-use super::{Exchange, Rule};
+use crate::check::exchanges::Exchange;
+use crate::check::rule::{Node, Rule};
+use crate::check::run::{Planned, ns};
 use crate::plan::tiering::LIST_OFFSETS_TIMEOUT;
 use crate::world::health::Outage;
 use klamm_metadata::invariant::Verdict;
@@ -13,47 +14,21 @@ use std::time::Duration;
 /// What the load of other clients may add.
 const QUEUEING: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
-pub(super) struct ResponseTime;
+#[derive(Debug, Default)]
+pub(crate) struct ResponseTime;
 
 impl Rule for ResponseTime {
-    fn on_waiting(&mut self, facts: Facts<'_>, exchange: &Exchange) -> Verdict {
-        let Some(mut allowed) = allowed(&exchange.request) else { return Ok(()) };
-        if facts.plan.tiering.is_some() && may_read_bucket(&exchange.request) {
-            allowed = LIST_OFFSETS_TIMEOUT;
-        }
-        let limit = allowed.mul_f64(1.06) + facts.bounds.slack + QUEUEING;
-        // Quotas delay requests on purpose.
-        if facts.since(exchange.first_since) <= limit || facts.plan.security.is_some() {
-            return Ok(());
-        }
-        // A node that is cut off from the others still has its timers.
-        let is_isolated = matches!(
-            facts.health.outage(),
-            Some((_, Outage::Isolation(node))) if node == exchange.node
-        );
-        if !is_isolated && facts.health.is_affected([exchange.node], facts.now - ns(limit)) {
-            return Ok(());
-        }
-        Err(format!(
-            "node {} has not answered {:?} in time [it allows {allowed:?}]",
-            exchange.node,
-            exchange.request.api()
-        ))
+    fn on_tick(&mut self, facts: Planned<'_>) -> Verdict {
+        facts.exchanges.oldest().try_for_each(|exchange| check_waiting(facts, exchange))
     }
 
-    fn on_response(
-        &mut self,
-        facts: Facts<'_>,
-        exchange: &Exchange,
-        response: &Response,
-    ) -> Verdict {
+    fn on_response(&mut self, node: Node<'_>, exchange: &Exchange, response: &Response) -> Verdict {
         let (Response::Produce(produce), Some(allowed)) = (response, allowed(&exchange.request))
         else {
             return Ok(());
         };
         let mut partitions = produce.responses.iter().flat_map(|topic| &topic.partition_responses);
-        let took = facts.since(exchange.arrived);
+        let took = Duration::from_nanos(node.facts.now - exchange.arrived);
         if took < allowed.mul_f64(0.94)
             && partitions.any(|partition| partition.error_code == ErrorCode::REQUEST_TIMED_OUT)
         {
@@ -64,6 +39,31 @@ impl Rule for ResponseTime {
         }
         Ok(())
     }
+}
+
+fn check_waiting(facts: Planned<'_>, exchange: &Exchange) -> Verdict {
+    let Some(mut allowed) = allowed(&exchange.request) else { return Ok(()) };
+    if facts.plan.tiering.is_some() && may_read_bucket(&exchange.request) {
+        allowed = LIST_OFFSETS_TIMEOUT;
+    }
+    let limit = allowed.mul_f64(1.06) + facts.bounds.slack + QUEUEING;
+    // Quotas delay requests on purpose.
+    if facts.since(exchange.first_since) <= limit || facts.plan.security.is_some() {
+        return Ok(());
+    }
+    // A node that is cut off from the others still has its timers.
+    let is_isolated = matches!(
+        facts.health.outage(),
+        Some((_, Outage::Isolation(node))) if node == exchange.node
+    );
+    if !is_isolated && facts.health.is_affected([exchange.node], facts.now - ns(limit)) {
+        return Ok(());
+    }
+    Err(format!(
+        "node {} has not answered {:?} in time [it allows {allowed:?}]",
+        exchange.node,
+        exchange.request.api()
+    ))
 }
 
 /// Only a log's end is known without the bucket.

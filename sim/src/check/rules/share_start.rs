@@ -1,10 +1,11 @@
 //! A share partition delivers records only once it has a committed start offset. Otherwise its next
 //! leader would choose a later one, and skip them.
 
-use super::facts::Facts;
-use super::{Exchange, Rule};
+use crate::check::exchanges::Exchange;
+use crate::check::rule::{Node, Rule};
 use crate::model::reference::records_of;
 use crate::plan::transactions::SHARE_STATE;
+use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::{Offset, PartitionId};
@@ -16,7 +17,7 @@ use klamm_protocol::{Request, Response};
 type SharePartition = (String, PartitionId);
 
 #[derive(Debug, Default)]
-pub(super) struct ShareStart {
+pub(crate) struct ShareStart {
     /// An entry outlasts a reset of the group, because a deposed leader may still deliver.
     started: SortedSet<SharePartition>,
     /// The deliveries of the current event, which may also commit their start offsets.
@@ -24,9 +25,9 @@ pub(super) struct ShareStart {
 }
 
 impl Rule for ShareStart {
-    fn on_commit(&mut self, topic: &str, batch: &Batch) {
-        if topic != SHARE_STATE {
-            return;
+    fn on_commit(&mut self, _: Node<'_>, partition: &Partition, batch: &Batch) -> Verdict {
+        if &*partition.topic != SHARE_STATE {
+            return Ok(());
         }
         for record in records_of(batch) {
             let (key, start) = match ShareStateRecord::decode(&record.payload) {
@@ -39,9 +40,10 @@ impl Rule for ShareStart {
                 self.started.insert((key.group_id, id));
             }
         }
+        Ok(())
     }
 
-    fn on_response(&mut self, _: Facts<'_>, exchange: &Exchange, response: &Response) -> Verdict {
+    fn on_response(&mut self, _: Node<'_>, exchange: &Exchange, response: &Response) -> Verdict {
         let (Request::ShareFetch(request), Response::ShareFetch(response)) =
             (&exchange.request, response)
         else {
@@ -57,7 +59,7 @@ impl Rule for ShareStart {
         Ok(())
     }
 
-    fn after_event(&mut self) -> Verdict {
+    fn after_event(&mut self, _: Node<'_>) -> Verdict {
         let early = self.delivered.drain(..).find(|(_, it)| !self.started.contains(it));
         early.map_or(Ok(()), |(node, (group, id))| {
             Err(format!(

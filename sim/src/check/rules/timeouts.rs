@@ -1,8 +1,9 @@
 //! In an outage, `broker.session.timeout.ms`, `replica.lag.time.max.ms` and
 //! `replica.fetch.unreachable.timeout.ms` act neither early nor late.
 
-use super::Rule;
-use super::facts::{Facts, node_of};
+use crate::check::facts::node_of;
+use crate::check::rule::Rule;
+use crate::check::run::Planned;
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::workload::canary;
 use crate::world::health::Outage;
@@ -15,14 +16,14 @@ use std::time::Duration;
 const CRASH_NOTICED: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Timeouts {
+pub(crate) struct Timeouts {
     has_acted: bool,
     /// The controller that was active when the outage began.
     controller: Option<u32>,
 }
 
 impl Rule for Timeouts {
-    fn on_tick(&mut self, facts: Facts<'_>) -> Verdict {
+    fn on_tick(&mut self, facts: Planned<'_>) -> Verdict {
         let Some((began, outage)) = facts.health.outage().filter(|_| !self.has_acted) else {
             self.controller = facts.controller.map(|active| active.node);
             return Ok(());
@@ -59,14 +60,16 @@ impl Rule for Timeouts {
             Ok(())
         }
     }
+}
 
-    fn is_pending(&self, _: Facts<'_>) -> bool {
+impl Timeouts {
+    pub(crate) fn is_pending(&self) -> bool {
         !self.has_acted
     }
 }
 
 fn fencing_time(
-    facts: Facts<'_>,
+    facts: Planned<'_>,
     outage: Outage,
     was_controller: bool,
 ) -> RangeInclusive<Duration> {
@@ -91,22 +94,22 @@ fn fencing_time(
 }
 
 /// The follower's last fetch may be as old as it waits for data.
-fn shrink_time(facts: Facts<'_>) -> RangeInclusive<Duration> {
+fn shrink_time(facts: Planned<'_>) -> RangeInclusive<Duration> {
     facts.bounds.lag.mul_f64(0.94).saturating_sub(Duration::from_millis(500) + facts.bounds.slack)
         ..=facts.bounds.isr_shrink()
 }
 
 /// Two fetches must time out.
-fn handover_time(facts: Facts<'_>) -> RangeInclusive<Duration> {
+fn handover_time(facts: Planned<'_>) -> RangeInclusive<Duration> {
     REQUEST_TIMEOUT..=2 * (REQUEST_TIMEOUT + Duration::from_secs(1) + facts.bounds.slack)
 }
 
-fn leader(facts: Facts<'_>) -> Option<u32> {
+fn leader(facts: Planned<'_>) -> Option<u32> {
     facts.image.topic(canary::TOPIC)?.partitions.get(&PartitionIndex(0))?.leader.map(node_of)
 }
 
 /// Whether both are in the ISR of the partition that a canary writes with acks=all.
-fn are_in_sync(facts: Facts<'_>, leader: u32, follower: u32) -> bool {
+fn are_in_sync(facts: Planned<'_>, leader: u32, follower: u32) -> bool {
     let state =
         facts.image.topic(canary::TOPIC).and_then(|topic| topic.partitions.get(&PartitionIndex(0)));
     state.is_some_and(|state| {

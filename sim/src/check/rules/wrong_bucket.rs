@@ -1,19 +1,20 @@
 //! A broker whose last listing has shown another bucket, or another writer, starts no write and no
 //! deletion.
 
-use klamm_core::broker::{Effect, Input, View};
+use crate::check::Facts;
+use crate::check::rule::{Node, Rule};
+use klamm_core::broker::{Effect, Input};
 use klamm_log::remote::{Generation, RemoteOp, RemoteReply};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{Offset, Ticket};
+use klamm_protocol::id::Ticket;
 
 /// The metadata records this many generations before the next one.
 const RECORDED: u64 = 2;
 
 /// What one process has seen of the bucket.
 #[derive(Debug, Default)]
-pub(super) struct WrongBucket {
-    applied: Offset,
+pub(crate) struct WrongBucket {
     next_generation: u64,
     /// The listings of the cluster's folder in flight, with `next_generation` when they were sent.
     requests: SortedMap<Ticket, u64>,
@@ -21,8 +22,8 @@ pub(super) struct WrongBucket {
     wrong: Option<u64>,
 }
 
-impl WrongBucket {
-    pub(super) fn on_input(&mut self, input: &Input) {
+impl Rule for WrongBucket {
+    fn on_input(&mut self, _: &Facts, _: u32, input: &Input) {
         let Input::Remote { ticket, outcome } = input else { return };
         let Some(next_before) = self.requests.remove(ticket) else { return };
         let Ok(RemoteReply::Names(names)) = outcome else { return };
@@ -33,7 +34,7 @@ impl WrongBucket {
         self.wrong = (is_outdated || has_other_writer).then_some(newest);
     }
 
-    pub(super) fn on_effect(&mut self, effect: &Effect) -> Verdict {
+    fn on_effect(&mut self, _: Node<'_>, effect: &Effect) -> Verdict {
         let Effect::Remote { ticket, op } = effect else { return Ok(()) };
         match op {
             RemoteOp::List { dir } if !dir.contains('/') => {
@@ -45,8 +46,8 @@ impl WrongBucket {
             | RemoteOp::DeleteAll { .. } => {
                 if let Some(newest) = self.wrong {
                     return Err(format!(
-                        "bucket: a broker changes a bucket that is not its own [its newest \
-                         generation is {newest}]"
+                        "a broker changes a bucket that is not its own [its newest generation is \
+                         {newest}]"
                     ));
                 }
             }
@@ -59,10 +60,8 @@ impl WrongBucket {
         Ok(())
     }
 
-    pub(super) fn on_view(&mut self, view: View<'_>) {
-        if self.applied != view.applied() {
-            self.applied = view.applied();
-            self.next_generation = view.image().next_generation();
-        }
+    fn on_applied(&mut self, node: Node<'_>) -> Verdict {
+        self.next_generation = node.view.image().next_generation();
+        Ok(())
     }
 }

@@ -14,7 +14,6 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-use super::Oracle;
 use crate::world::disk::Disk;
 use crate::world::disk::watch::{Image, Watched};
 use directory::{Directory, Findings, Issued};
@@ -43,31 +42,8 @@ struct Store {
     clock: u64,
 }
 
-impl Oracle {
-    /// A node's store has opened. Only runs that follow a plan are checked, since others may edit
-    /// any file.
-    pub(crate) fn on_recovered(&mut self, node: u32, disks: &[Disk], recovered: &RecoveredNode) {
-        if self.rules.is_some() {
-            self.stores.on_recovered(node, disks, recovered);
-        }
-    }
-
-    /// A node's broker is about to get the result of an operation.
-    pub(crate) fn on_store_result(
-        &mut self,
-        node: u32,
-        disks: &[Disk],
-        ticket: Ticket,
-        outcome: &Outcome,
-    ) {
-        self.stores.on_completed(node, ticket, outcome);
-        self.check_creation(node, ticket, outcome.is_ok(), disks);
-        self.check_completed_copy(node, ticket, outcome.is_ok(), disks);
-    }
-}
-
 impl Stores {
-    fn on_recovered(&mut self, node: u32, disks: &[Disk], recovered: &RecoveredNode) {
+    pub(super) fn on_recovered(&mut self, node: u32, disks: &[Disk], recovered: &RecoveredNode) {
         let mut store = Store::default();
         for found in &recovered.dirs {
             let dir = Watched::new(&disks[usize::from(found.dir.0)], || {
@@ -91,7 +67,7 @@ impl Stores {
         store.pending.insert(ticket, (id, issued));
     }
 
-    fn on_completed(&mut self, node: u32, ticket: Ticket, outcome: &Outcome) {
+    pub(super) fn on_completed(&mut self, node: u32, ticket: Ticket, outcome: &Outcome) {
         let Some(store) = self.nodes.get_mut(&node) else { return };
         let Some((id, issued)) = store.pending.remove(&ticket) else { return };
         store.dirs[&id].with(|dir, image| dir.on_completed(image, issued, outcome, store.clock));

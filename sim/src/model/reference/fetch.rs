@@ -3,6 +3,7 @@
 
 use super::log::{Log, Logs, is_compacted};
 use super::{Moment, Responder};
+use crate::model::with_topics;
 use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
@@ -139,11 +140,7 @@ fn check_without_session(
     response: &FetchResponse,
     responder: &impl Responder,
 ) -> Verdict {
-    for (topic, result) in response
-        .responses
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-    {
+    for (topic, result) in with_topics(&response.responses, |it| &it.partitions) {
         if !result.error_code.is_none() {
             continue;
         }
@@ -192,11 +189,7 @@ impl Session {
                 self.partitions.remove(&key(&topic.topic, topic.topic_id, *index));
             }
         }
-        for (topic, wanted) in request
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-        {
+        for (topic, wanted) in with_topics(&request.topics, |it| &it.partitions) {
             let cached = self
                 .partitions
                 .entry(key(&topic.topic, topic.topic_id, wanted.partition))
@@ -206,11 +199,7 @@ impl Session {
         }
         self.epoch = request.session_epoch;
         self.peak = self.peak.max(self.partitions.len());
-        for (topic, result) in response
-            .responses
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-        {
+        for (topic, result) in with_topics(&response.responses, |it| &it.partitions) {
             let key = key(&topic.topic, topic.topic_id, result.partition_index);
             if let Some(cached) = self.partitions.get_mut(&key) {
                 cached.result = Some(result.clone());

@@ -12,6 +12,9 @@ mod isr_records;
 mod resignation;
 
 use crate::check::ELECTION_FILE;
+use crate::check::Facts;
+use crate::check::exchanges::is_replica_fetch;
+use crate::check::rule::{Node, Rule};
 use crate::plan::bounds::Bounds;
 use klamm_core::broker::io::Unreachable;
 use klamm_core::broker::{Effect, Input, View};
@@ -80,7 +83,7 @@ type Queue = VecDeque<(CorrelationId, Option<Box<Request>>)>;
 
 /// The checks of one process.
 #[derive(Debug, Default)]
-pub(super) struct Decisions {
+pub(crate) struct Decisions {
     queues: SortedMap<ConnId, Queue>,
     probes: SortedMap<CallId, BrokerId>,
     events: Events,
@@ -89,12 +92,13 @@ pub(super) struct Decisions {
     term: Option<Term>,
 }
 
-impl Decisions {
-    pub(super) fn on_input(&mut self, input: &Input) {
+impl Rule for Decisions {
+    fn on_input(&mut self, facts: &Facts, _: u32, input: &Input) {
         if let Input::Request { conn, header, body, .. } = input
+            && facts.run.is_some()
             && header.api != ApiKey::Produce
         {
-            let matters = super::is_replica_fetch(body)
+            let matters = is_replica_fetch(body)
                 || matches!(
                     header.api,
                     ApiKey::FetchSnapshot
@@ -120,7 +124,7 @@ impl Decisions {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "no decision depends on the other effects")]
-    pub(super) fn on_effect(&mut self, view: View<'_>, effect: &Effect) {
+    fn on_effect(&mut self, Node { view, .. }: Node<'_>, effect: &Effect) -> Verdict {
         match effect {
             Effect::Reply { conn, correlation, body, .. } => {
                 if let Response::Fetch(fetch) = body {
@@ -156,11 +160,13 @@ impl Decisions {
             }
             _ => {}
         }
+        Ok(())
     }
 
-    /// The node has handled its inputs, and all their effects have been seen.
-    pub(super) fn on_view(&mut self, view: View<'_>, bounds: &Bounds) -> Verdict {
+    fn after_event(&mut self, node: Node<'_>) -> Verdict {
         let events = std::mem::take(&mut self.events);
+        let run = node.facts.run.as_ref().filter(|_| !node.state().process.has_exited);
+        let (view, Some(bounds)) = (node.view, run.map(|run| &run.bounds)) else { return Ok(()) };
         let step = Step { now: view.now(), view, bounds, events: &events };
         let named =
             |rule: &'static str| move |what: String| format!("{rule}: node {} {what}", view.id());
@@ -195,7 +201,9 @@ impl Decisions {
         fencing.check(step).map_err(named("fencing"))?;
         isr_records.check(step).map_err(named("isr"))
     }
+}
 
+impl Decisions {
     fn start_next(&mut self, conn: ConnId) {
         let request = self.queues.get_mut(&conn).and_then(|queue| queue.front_mut()?.1.take());
         self.events.requests.extend(request.map(|request| (conn, *request)));
