@@ -356,8 +356,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Describes a part of a group coordinator's state that a new coordinator would lack after
-    /// loading `records`, which are its `coordinator_records`.
+    /// Describes a part of a group or transaction coordinator's state that a new coordinator would
+    /// lack after loading `records`, which are its `coordinator_records`.
     #[doc(hidden)]
     #[must_use]
     pub fn lost_by_loading(
@@ -365,10 +365,26 @@ impl<'a> View<'a> {
         partition: &Partition,
         records: &[(ProducerId, klamm_protocol::wire::record::Payload)],
     ) -> Option<String> {
-        let groups = Some(self.broker.groups.coordinator());
-        groups
-            .filter(|_| &*partition.topic == OFFSETS_TOPIC)?
-            .lost_by_loading(partition.id.index, records)
+        let at = partition.id.index;
+        match &*partition.topic {
+            OFFSETS_TOPIC => self.broker.groups.coordinator().lost_by_loading(at, records),
+            TRANSACTIONS_TOPIC => {
+                self.broker.transactions.coordinator().lost_by_loading(at, records)
+            }
+            _ => None,
+        }
+    }
+
+    /// The same for a share coordinator, whose partition of `__share_group_state` has the batches
+    /// `log`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_share_state(
+        &self,
+        partition: &Partition,
+        log: &mut dyn Iterator<Item = &klamm_protocol::wire::batch::Batch>,
+    ) -> Option<String> {
+        self.broker.share_state.coordinator().lost_by_loading(partition.id.index, log)
     }
 
     /// The configs beneath those of its topics.

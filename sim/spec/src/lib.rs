@@ -11,6 +11,7 @@ mod client;
 mod draw;
 mod generate;
 mod model;
+pub mod reads;
 mod sequence;
 mod summary;
 mod transport;

@@ -174,10 +174,11 @@ impl Oracle {
                 state.process.cleaning.insert(ticket, *log);
                 self.facts.on_cleaning(node, it.id, (*until, *peers_cleaned), terms);
             }
-            StoreOp::Truncate { log, to } if let Some(it) = view.by_log(*log) => {
-                if let Some(replica) = state.replicas.get_mut(&it.id) {
-                    replica.truncate(*to);
-                }
+            StoreOp::Truncate { log, to }
+                if let Some(it) = view.by_log(*log)
+                    && let Some(replica) = state.replicas.get_mut(&it.id) =>
+            {
+                replica.truncate(*to);
             }
             StoreOp::Restart { log, at } if let Some(it) = view.by_log(*log) => {
                 state.on_restart(ticket, it.id, *at);

@@ -26,7 +26,6 @@ pub(super) struct NodeState {
 #[derive(Debug, Default)]
 pub(super) struct Process {
     pub(super) id: u64,
-
     pub(super) has_exited: bool,
     pub(super) applied: Offset,
     /// The end of the metadata log that it dropped as corrupt, which a leader may still count.

@@ -3,12 +3,12 @@
 use super::Oracle;
 use super::replica::Content;
 use super::rules::bucket::published_offsets;
+use crate::model::reference::transaction_end;
 use crate::world::bucket::Objects;
 use klamm_log::remote::layout::PartitionDir;
 use klamm_log::remote::{Catalog, LoadStep, Manifest, Rebuilder};
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::wire::batch::BatchHeader;
-use klamm_protocol::wire::records::marker::Marker;
 use std::ops::Range;
 
 /// One restored partition.
@@ -36,8 +36,7 @@ fn rebuild_manifest(objects: &mut Objects, dir: PartitionDir) -> Result<Option<M
 /// The batches with these offsets that `read_committed` shows.
 fn visible(log: &Content, offsets: &Range<Offset>) -> Vec<BatchHeader> {
     let is_committed = |it: &BatchHeader| {
-        let mut markers = log.batches(it.base_offset..).filter_map(Marker::of);
-        markers.find(|marker| marker.producer == it.producer_id).is_some_and(|it| it.is_commit)
+        transaction_end(it.producer_id, log.batches(it.base_offset..)).is_some_and(|end| end.1)
     };
     log.batches(..offsets.end)
         .map(|batch| *batch.header())

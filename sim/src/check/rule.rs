@@ -19,87 +19,106 @@ use klamm_protocol::Response;
 use klamm_protocol::id::{Offset, PartitionId, Ticket};
 use klamm_protocol::wire::batch::Batch;
 
-/// One check. It implements the hooks that it needs, and the others cost nothing.
+/// One check. It implements the hooks that it needs, and the others cost nothing, because they
+/// are inlined.
 ///
 /// The hooks from `on_input` to `after_event` are in the order in which an event reaches them.
 pub(super) trait Rule {
     /// A node's disk is about to be formatted.
+    #[inline]
     fn on_formatted(&mut self, _: &Facts, _node: u32) {}
 
     /// A new process of the node is seen for the first time.
+    #[inline]
     fn on_start(&mut self, _node: u32) {}
 
+    #[inline]
     fn on_exit(&mut self, _node: u32) {}
 
     /// A node is about to get an input. The results of its store go to `on_stored`.
+    #[inline]
     fn on_input(&mut self, _: &Facts, _node: u32, _: &Input) {}
 
+    #[inline]
     fn on_stored(&mut self, _: &Facts, _: Stored<'_>) -> Verdict {
         Ok(())
     }
 
     /// A node emits an effect. The facts do not include it yet.
+    #[inline]
     fn on_effect(&mut self, _: Node<'_>, _: &Effect) -> Verdict {
         Ok(())
     }
 
     /// The effect responds to a request, in a run with a plan. Fetches of replicas are left out.
+    #[inline]
     fn on_response(&mut self, _: Node<'_>, _: &Exchange, _: &Response) -> Verdict {
         Ok(())
     }
 
     /// The effect is an operation of its store.
+    #[inline]
     fn on_store_op(&mut self, _: Node<'_>, _: Ticket, _: &StoreOp) -> Verdict {
         Ok(())
     }
 
     /// The operation appends to a replica, whose model now has the batches.
+    #[inline]
     fn on_append(&mut self, _: Node<'_>, _: &Partition, _: &[Batch]) -> Verdict {
         Ok(())
     }
 
     /// A node has applied metadata.
+    #[inline]
     fn on_applied(&mut self, _: Node<'_>) -> Verdict {
         Ok(())
     }
 
     /// It was the first to apply it. The newest metadata was `before`.
+    #[inline]
     fn on_metadata(&mut self, _: &Facts, _before: &Image) -> Verdict {
         Ok(())
     }
 
     /// That has changed a partition's state or its `min.insync.replicas`.
+    #[inline]
     fn on_partition(&mut self, _: &Facts, _: &PartitionChange<'_>) -> Verdict {
         Ok(())
     }
 
     /// A replica has changed. Its model still has the batches that it has deleted.
+    #[inline]
     fn before_replica(&mut self, _: Node<'_>, _: &ReplicaChange<'_>) -> Verdict {
         Ok(())
     }
 
     /// Its model now matches its log.
+    #[inline]
     fn on_replica(&mut self, _: Node<'_>, _: &ReplicaChange<'_>) -> Verdict {
         Ok(())
     }
 
     /// Its high watermark commits a batch. This hook and the next leave out the partitions that may
     /// lose committed records.
+    #[inline]
     fn on_commit(&mut self, _: Node<'_>, _: &Partition, _: &Batch) -> Verdict {
         Ok(())
     }
 
     /// The facts now have its commits and its leadership.
+    #[inline]
     fn after_replica(&mut self, _: Node<'_>, _: &ReplicaChange<'_>) -> Verdict {
         Ok(())
     }
 
     /// All effects, changes and commits of a node's event have been passed on.
+    #[inline]
     fn after_event(&mut self, _: Node<'_>) -> Verdict {
         Ok(())
     }
 
     /// Called ten times per second in a run with a plan, for the rules that need one.
+    #[inline]
     fn on_tick(&mut self, _: Planned<'_>) -> Verdict {
         Ok(())
     }

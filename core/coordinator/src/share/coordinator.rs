@@ -9,7 +9,7 @@ use super::shard::{Capacity, Shard};
 use super::state::{ShareKey, StateOp, StateResult};
 use crate::Topics;
 use crate::groups::partition_for;
-use crate::runtime::{Failure, Lifecycle, Mark, Runtime, StateMachine, Wait};
+use crate::runtime::{Failure, Lifecycle, Mark, Runtime, StateMachine, Wait, rebuild};
 use klamm_config::Layers;
 use klamm_config::keys;
 use klamm_config::limits::{Limit, Limits, share_of_new};
@@ -22,6 +22,7 @@ use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::request::Token;
 use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::topic::name::SHARE_STATE_TOPIC;
+use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::share::ShareStateRecord;
 use klamm_protocol::{guard, probe};
 use std::collections::VecDeque;
@@ -99,6 +100,15 @@ impl ShareCoordinator {
     /// Applies changed memory limits.
     pub fn set_limits(&mut self, limits: Limits) {
         self.bytes_max = limits.get(Limit::GroupCoordinatorBytes);
+    }
+
+    /// See `View::lost_share_state`.
+    pub fn lost_by_loading(
+        &self,
+        at: PartitionIndex,
+        log: &mut dyn Iterator<Item = &Batch>,
+    ) -> Option<String> {
+        self.runtime.active(at).ok()?.difference(&rebuild(log))
     }
 
     /// Handles a request. A partition that is named twice has one result.

@@ -83,6 +83,15 @@ impl Shard {
         self.bytes
     }
 
+    /// Describes the first share partition whose state is not the same in `other`.
+    pub(super) fn difference(&self, other: &Self) -> Option<String> {
+        self.entries.keys().chain(other.entries.keys()).find_map(|key| {
+            let [own, others] =
+                [self, other].map(|it| it.entries.get(key).map(|entry| &entry.state));
+            (own != others).then(|| format!("{own:?} of {key} becomes {others:?}"))
+        })
+    }
+
     /// The record that an operation needs, if any. An operation that is repeated needs none.
     pub(super) fn plan(
         &self,

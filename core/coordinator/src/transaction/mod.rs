@@ -182,6 +182,23 @@ impl TransactionCoordinator {
         )
     }
 
+    /// See `View::lost_by_loading`.
+    pub fn lost_by_loading(
+        &self,
+        at: PartitionIndex,
+        records: &[(ProducerId, Payload)],
+    ) -> Option<String> {
+        let mut loaded = records.iter().map(|(_, record)| {
+            let (id, value) = transaction::decode(record).ok()?;
+            Some((id, Transaction::from_value(value?)?))
+        });
+        self.runtime.active(at).ok()?.entries().find_map(|(id, entry)| {
+            let live = Transaction { retrying: None, ..entry.txn.clone() };
+            let is_loaded = loaded.next().flatten().is_some_and(|it| *it.0 == **id && it.1 == live);
+            (!is_loaded).then(|| format!("{live:?} of transactional id {id}"))
+        })
+    }
+
     /// The transactions that have begun and are not complete.
     pub fn open_transactions(&self) -> impl Iterator<Item = &Transaction> {
         self.runtime.active_shards().flat_map(Shard::open).map(|(_, txn)| txn)

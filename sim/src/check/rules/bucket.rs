@@ -200,7 +200,6 @@ impl BucketState {
         Self {
             bucket: Bucket::new(plan.seed, TieringKnobs { full_at, ..knobs }, objects),
             uploaded,
-
             wall: Timestamp(0),
             node_wall: Timestamp(0),
             is_expiry_delayed: false,

@@ -9,7 +9,6 @@ use klamm_log::partition::Partition;
 use klamm_metadata::controller::image::Resource;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::Uuid;
 
 /// What one node's configs were last compared with. Deriving a config is expensive, so each is kept
 /// with the hash of its sources.
@@ -19,7 +18,8 @@ pub(crate) struct Configs {
     all: Option<u64>,
     /// The hash of the broker configs.
     broker: Option<u64>,
-    topics: SortedMap<Uuid, (u64, TopicConfig)>,
+    /// By the hash of a topic's overrides.
+    topics: SortedMap<u64, TopicConfig>,
 }
 
 impl Rule for Configs {
@@ -51,9 +51,8 @@ impl Configs {
             view.partitions().filter(|partition| image.topic_by_id(partition.id.topic).is_some())
         {
             let own = image.properties(&Resource::topic(&partition.topic));
-            let topic = partition.id.topic;
             let sources = hash(own);
-            if self.topics.get(&topic).is_none_or(|(known, _)| *known != sources) {
+            if !self.topics.contains_key(&sources) {
                 let config = TopicConfig::new(own, layers);
                 // A restarted broker seldom leads before its file is corrected, so the rule about
                 // log start offsets alone would rarely see a wrong retention.
@@ -64,9 +63,9 @@ impl Configs {
                         partition.folder()
                     ));
                 }
-                self.topics.insert(topic, (sources, config));
+                self.topics.insert(sources, config);
             }
-            if !view.uses_config(partition, &self.topics[&topic].1) {
+            if !view.uses_config(partition, &self.topics[&sources]) {
                 return Some(partition.folder());
             }
         }

@@ -63,7 +63,8 @@ impl Rule for LastKnownElr {
             && has_only_klamm_nodes(&facts.image)
         {
             return Err(format!(
-                "a replica that still has its log is not in the last known ELR [broker {member}] {}",
+                "a replica that still has its log is not in the last known ELR [broker {member}] \
+                 {}",
                 show::partition(state)
             ));
         }

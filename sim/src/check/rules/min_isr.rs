@@ -33,7 +33,8 @@ impl Rule for MinIsr {
         }
         if is_ahead && change.has_advanced {
             return Err(format!(
-                "records were committed while the leader's metadata has an ISR below the minimum {}",
+                "records were committed while the leader's metadata has an ISR below the minimum \
+                 {}",
                 show::partition(known)
             ));
         }

@@ -40,9 +40,11 @@ mod response_time;
 pub(super) mod responses;
 mod retention;
 mod share_start;
+mod share_state;
 mod shutdown_files;
 mod sole_copy;
 mod stale_logs;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod timeouts;
@@ -55,7 +57,6 @@ use super::run::Planned;
 use crate::model::reference::Reference;
 use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
-use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::PartitionIndex;
 
 /// The time between two calls of [`Rule::on_tick`], in ns.
@@ -117,6 +118,7 @@ rules! {
         response_shape: response_shape::ResponseShape = "response-shape: ",
         response_time: response_time::ResponseTime = "response-time: ",
         share_start: share_start::ShareStart = "share-start: ",
+        streams: streams::Streams = "streams: ",
         timeouts: timeouts::Timeouts = "timeouts: ",
     }
 }
@@ -137,6 +139,7 @@ rules! {
         configs: configs::Configs = INVARIANT,
         min_isr: min_isr::MinIsr = INVARIANT,
         markers: markers::Markers = INVARIANT,
+        share_state: share_state::ShareState = INVARIANT,
         stale_logs: stale_logs::Creations = INVARIANT,
         copies: copies::Copies = INVARIANT,
         epochs: epochs::EpochCheckpoints = INVARIANT,
@@ -148,6 +151,20 @@ rules! {
     }
 }
 
+/// By node id.
+#[derive(Debug, Default)]
+struct NodeRules(Vec<Option<Box<(DiskRules, ProcessRules)>>>);
+
+impl NodeRules {
+    fn of(&mut self, node: u32) -> &mut (DiskRules, ProcessRules) {
+        let at = node as usize;
+        if at >= self.0.len() {
+            self.0.resize_with(at + 1, || None);
+        }
+        self.0[at].get_or_insert_default()
+    }
+}
+
 /// The state of all rules.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
@@ -155,22 +172,22 @@ pub(super) struct Rules {
     pub(super) planned: Option<PlannedRules>,
     pub(super) bucket: Option<bucket::BucketState>,
     pub(super) coordinators: Option<coordinators::Coordinators>,
-    nodes: SortedMap<u32, Box<(DiskRules, ProcessRules)>>,
+    nodes: NodeRules,
     next_tick: u64,
     pub(super) violations: Violations,
 }
 
 impl Rules {
     pub(super) fn of_disk(&mut self, node: u32) -> &mut DiskRules {
-        &mut self.nodes.entry(node).or_default().0
+        &mut self.nodes.of(node).0
     }
 
     pub(super) fn of_process(&mut self, node: u32) -> &mut ProcessRules {
-        &mut self.nodes.entry(node).or_default().1
+        &mut self.nodes.of(node).1
     }
 
     pub(super) fn on_formatted(&mut self, facts: &Facts, node: u32) {
-        self.nodes.remove(&node);
+        *self.nodes.of(node) = Default::default();
         self.inform(node, |rule| rule.on_formatted(facts, node));
     }
 
@@ -220,7 +237,7 @@ impl Rules {
         hook: impl Fn(&mut dyn Rule) -> Verdict,
     ) {
         let event = &mut Event { node: Some(node), partition, violations: &mut self.violations };
-        let (disk, process) = &mut **self.nodes.entry(node).or_default();
+        let (disk, process) = self.nodes.of(node);
         disk.each(event, &hook);
         self.cluster.each(event, &hook);
         if let Some(bucket) = &mut self.bucket {

@@ -15,6 +15,7 @@ use klamm_protocol::wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, PartitionData,
 };
 use klamm_protocol::wire::batch::{BadBatch, Batch, BatchHeader};
+use klamm_spec::reads;
 
 /// A read may find nothing because a deletion or a truncation has overtaken it, but not more often
 /// than this in a row.
@@ -93,15 +94,9 @@ impl Sessions {
             let Some(result) = &cached.result else {
                 return Err(format!("{name}-{index}: a fetch response omits a new partition"));
             };
-            let read = Read {
-                id,
-                name,
-                wanted: &cached.wanted,
-                result,
-                batches,
-                rest,
-                is_read_committed: request.isolation_level == 1,
-            };
+            let isolation_level = request.isolation_level;
+            let read =
+                Read { id, name, wanted: &cached.wanted, result, batches, rest, isolation_level };
             read.check(logs, sent_at, responder)
                 .map_err(|what| format!("{name}-{index}: {what}"))?;
             let is_skipped = records.is_empty()
@@ -155,21 +150,12 @@ fn check_without_session(
             batches.first().map_or(result.log_start_offset, |it| it.header().last_offset());
         let assumed =
             FetchPartition { fetch_offset, partition_max_bytes: i32::MAX, ..Default::default() };
-        let mut named = request
-            .topics
-            .iter()
-            .filter(|it| responder.name(&it.topic, it.topic_id) == name)
-            .flat_map(|it| &it.partitions);
-        let wanted = named.rfind(|it| it.partition == id.index).unwrap_or(&assumed);
-        let read = Read {
-            id,
-            name,
-            wanted,
-            result,
-            batches,
-            rest,
-            is_read_committed: request.isolation_level == 1,
-        };
+        let named = reads::requested(request).filter(|((it, topic, index), _)| {
+            responder.name(it, *topic) == name && *index == id.index
+        });
+        let wanted = named.last().map_or(&assumed, |(_, wanted)| wanted);
+        let isolation_level = request.isolation_level;
+        let read = Read { id, name, wanted, result, batches, rest, isolation_level };
         read.check(logs, sent_at, responder)
             .map_err(|what| format!("{name}-{}: {what}", id.index))?;
     }
@@ -184,17 +170,12 @@ impl Session {
         responder: &impl Responder,
     ) -> Verdict {
         let key = |name: &str, id, index| (responder.name(name, id).to_owned(), index);
-        for topic in &request.forgotten_topics_data {
-            for index in &topic.partitions {
-                self.partitions.remove(&key(&topic.topic, topic.topic_id, *index));
-            }
+        for (name, id, index) in reads::forgotten(request) {
+            self.partitions.remove(&key(name, id, index));
         }
-        for (topic, wanted) in with_topics(&request.topics, |it| &it.partitions) {
-            let cached = self
-                .partitions
-                .entry(key(&topic.topic, topic.topic_id, wanted.partition))
-                .or_default();
-            cached.topic = (topic.topic.clone(), topic.topic_id);
+        for ((name, id, index), wanted) in reads::requested(request) {
+            let cached = self.partitions.entry(key(name, id, index)).or_default();
+            cached.topic = (name.to_owned(), id);
             cached.wanted = wanted.clone();
         }
         self.epoch = request.session_epoch;
@@ -224,16 +205,13 @@ struct Read<'a> {
     batches: Vec<Batch>,
     /// What follows them.
     rest: BadBatch,
-    is_read_committed: bool,
+    isolation_level: i8,
 }
 
 impl Read<'_> {
     fn end(&self) -> Offset {
-        if self.is_read_committed {
-            self.result.last_stable_offset
-        } else {
-            self.result.high_watermark
-        }
+        let PartitionData { high_watermark, last_stable_offset, .. } = *self.result;
+        reads::readable_end(self.isolation_level, high_watermark, last_stable_offset)
     }
 
     fn has_readable_records(&self) -> bool {
@@ -288,7 +266,7 @@ impl Read<'_> {
         if self.rest != BadBatch::Short {
             return Err(format!("a corrupt batch was sent [{}]", self.rest));
         }
-        if self.is_read_committed { self.check_transactions(log) } else { Ok(()) }
+        if self.isolation_level == 1 { self.check_transactions(log) } else { Ok(()) }
     }
 
     /// Each transaction with returned records is listed exactly if it was aborted. The

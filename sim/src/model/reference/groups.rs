@@ -2,6 +2,7 @@
 //! to the committed records of `__consumer_offsets`.
 
 use super::{Moment, Responder, records_of};
+use crate::model::with_topics;
 use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
@@ -174,32 +175,20 @@ impl Groups {
             .ok_or("cannot decode a group coordinator record")?;
         match record {
             Record::OffsetCommit(key, value) => {
-                self.at(home, key.group).offsets.set(
-                    now,
-                    (key.topic, key.partition),
-                    value.map(|value| value.offset),
-                );
+                let offset = value.map(|value| value.offset);
+                self.at(home, key.group).offsets.set(now, (key.topic, key.partition), offset);
             }
             Record::GroupMetadata(key, value) => {
                 let assignments = value.map(|value| {
-                    (
-                        value.generation,
-                        value.members.into_iter().map(|it| (it.member_id, it.assignment)).collect(),
-                    )
+                    let members = value.members.into_iter().map(|it| (it.member_id, it.assignment));
+                    (value.generation, members.collect())
                 });
                 self.at(home, key.group).generation.set(now, (), assignments);
             }
             Record::ConsumerGroupCurrentMemberAssignment(key, value) => {
                 let assigned = value.map(|value| {
-                    (
-                        value.member_epoch,
-                        parts(
-                            value
-                                .assigned_partitions
-                                .iter()
-                                .map(|it| (it.topic_id, &it.partitions)),
-                        ),
-                    )
+                    let topics = value.assigned_partitions.iter();
+                    (value.member_epoch, parts(topics.map(|it| (it.topic_id, &it.partitions))))
                 });
                 self.at(home, key.group_id).members.set(now, key.member_id, assigned);
             }
@@ -288,30 +277,21 @@ impl Groups {
                 ))
             }
         };
-        for topic in response.topics.iter().filter(|_| response.error_code.is_none()) {
-            let mut returned =
-                topic.partitions.iter().filter(|returned| returned.error_code.is_none());
-            returned.try_for_each(|returned| {
+        for (topic, it) in with_topics(&response.topics, |it| &it.partitions) {
+            if response.error_code.is_none() && it.error_code.is_none() {
                 check_offset(
                     &request.group_id,
                     &topic.name,
-                    returned.partition_index,
-                    returned.committed_offset,
-                )
-            })?;
+                    it.partition_index,
+                    it.committed_offset,
+                )?;
+            }
         }
         for group in response.groups.iter().filter(|group| group.error_code.is_none()) {
-            for topic in &group.topics {
-                let mut returned =
-                    topic.partitions.iter().filter(|returned| returned.error_code.is_none());
-                returned.try_for_each(|returned| {
-                    check_offset(
-                        &group.group_id,
-                        responder.name(&topic.name, topic.topic_id),
-                        returned.partition_index,
-                        returned.committed_offset,
-                    )
-                })?;
+            let returned = with_topics(&group.topics, |it| &it.partitions);
+            for (topic, it) in returned.filter(|(_, it)| it.error_code.is_none()) {
+                let name = responder.name(&topic.name, topic.topic_id);
+                check_offset(&group.group_id, name, it.partition_index, it.committed_offset)?;
             }
         }
         Ok(())

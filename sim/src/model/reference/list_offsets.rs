@@ -8,11 +8,8 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::list_offsets::{
     ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
 };
+use klamm_spec::reads::{self, EARLIEST, LATEST, MAX_TIMESTAMP};
 use std::ops::{Range, RangeInclusive};
-
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
 
 pub(super) fn check_list_offsets(
     logs: &Logs,
@@ -118,8 +115,8 @@ impl Lookup<'_> {
             .log
             .batches_from(offsets.start)
             .take_while(|it| it.header().base_offset < offsets.end && !self.is_compacted);
-        let mut records =
-            batches.filter(|it| it.header().max_timestamp >= time).flat_map(records_of);
-        records.find(|it| it.timestamp >= time && offsets.contains(&it.offset)).map(|it| it.offset)
+        let records = batches.filter(|it| it.header().max_timestamp >= time).flat_map(records_of);
+        reads::first_at(time, &offsets, records.map(|it| (it.offset, it.timestamp, ())))
+            .map(|it| it.0)
     }
 }

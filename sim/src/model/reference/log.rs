@@ -1,7 +1,7 @@
 //! The model of a partition: an append-only list. What retention and compaction may remove is
 //! checked elsewhere (`workload/deleted_records.rs`, `check/compacted.rs`).
 
-use super::{Moment, Responder, records_of};
+use super::{Moment, Responder, records_of, transaction_end};
 use crate::model::by_offset::count_before;
 use crate::plan::transactions::KEYED;
 use crate::workload::compacted;
@@ -13,7 +13,6 @@ use klamm_protocol::id::{Offset, ProducerId};
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
-use klamm_protocol::wire::records::marker::Marker;
 use std::ops::{Range, RangeInclusive};
 
 #[derive(Debug, Default)]
@@ -62,11 +61,10 @@ impl<'a> Log<'a> {
         producer: ProducerId,
         offset: Offset,
     ) -> Option<(Offset, bool)> {
-        let mut own = self.batches_from(offset).filter(|it| it.header().producer_id == producer);
-        own.find_map(|it| Some((it.header().base_offset, Marker::of(it)?.is_commit)))
+        transaction_end(producer, self.batches_from(offset))
     }
 
-    /// Checks that `told` is a valid end offset from a node that knew the log to reach `least`.
+    /// Checks that `returned` is a valid end offset from a node that knew the log to reach `least`.
     pub(super) fn check_end_offset(self, least: Offset, returned: Offset) -> Verdict {
         if (least..=self.end()).contains(&returned) {
             return Ok(());

@@ -5,7 +5,7 @@
 //!
 //! It takes a step whenever the cluster commits a batch, so that no order has to be searched for.
 //! Of all errors it checks only OFFSET_OUT_OF_RANGE. `klamm_spec` checks the others on the idle
-//! cluster.
+//! cluster, and `klamm_spec::reads` has the rules that both apply.
 
 mod fetch;
 mod groups;
@@ -18,9 +18,10 @@ use groups::Groups;
 use klamm_log::partition::Owner;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::PartitionId;
-use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Uuid};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::wire::records::marker::Marker;
 use klamm_protocol::{ApiKey, Request, Response};
 use log::Logs;
 
@@ -159,4 +160,13 @@ impl Reference {
 pub(crate) fn records_of(batch: &Batch) -> Vec<Record> {
     let records = Records::of(batch, RECORDS_BYTES_MAX).and_then(Iterator::collect);
     records.expect("a batch that a broker has accepted is valid")
+}
+
+/// The offset of the producer's first marker in these batches, and whether it commits.
+pub(crate) fn transaction_end<'a>(
+    producer: ProducerId,
+    batches: impl Iterator<Item = &'a Batch>,
+) -> Option<(Offset, bool)> {
+    let markers = batches.filter_map(|it| Some((it.header().base_offset, Marker::of(it)?)));
+    klamm_spec::reads::transaction_end(producer, markers)
 }

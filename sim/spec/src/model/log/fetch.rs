@@ -6,6 +6,7 @@ use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, order_like, require};
+use crate::reads;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use klamm_protocol::wire::Records;
@@ -63,43 +64,29 @@ fn take_session(
         Some(_) | None => Vec::new(),
     };
     let forget = |partitions: &mut Vec<Cached>| {
-        if !is_incremental {
-            return;
-        }
-        for topic in &request.forgotten_topics_data {
-            partitions.retain(|Cached { key, .. }| {
-                key.0 != topic.topic
-                    || key.1 != topic.topic_id
-                    || !topic.partitions.contains(&key.2)
-            });
+        for key in reads::forgotten(request).filter(|_| is_incremental) {
+            partitions.retain(|it| (it.key.0.as_str(), it.key.1, it.key.2) != key);
         }
     };
     let forgets_first = model.differs(Difference::SessionForgetsFirst);
     if forgets_first {
         forget(&mut partitions);
     }
-    for topic in &request.topics {
-        let name =
-            if uses_topic_ids { model.topic_name(topic.topic_id) } else { Some(&topic.topic) };
-        for wanted in topic.partitions.iter().cloned() {
-            let key = (topic.topic.clone(), topic.topic_id, wanted.partition);
-            match partitions.iter_mut().find(|it| it.key == key) {
-                Some(cached) => {
-                    let is_new_epoch =
-                        cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
-                    if cached.reported.is_some()
-                        && is_new_epoch
-                        && model.differs(Difference::SessionResendsOffsets)
-                    {
-                        cached.reported = None;
-                    }
-                    cached.wanted = wanted;
-                }
-                None => {
-                    partitions.push(Cached { key, topic: name.cloned(), wanted, reported: None })
-                }
-            }
+    for ((name, id, index), wanted) in reads::requested(request) {
+        let (key, wanted) = ((name.to_owned(), id, index), wanted.clone());
+        let Some(cached) = partitions.iter_mut().find(|it| it.key == key) else {
+            let topic = if uses_topic_ids { model.topic_name(id) } else { Some(&key.0) }.cloned();
+            partitions.push(Cached { key, topic, wanted, reported: None });
+            continue;
+        };
+        let is_new_epoch = cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
+        if cached.reported.is_some()
+            && is_new_epoch
+            && model.differs(Difference::SessionResendsOffsets)
+        {
+            cached.reported = None;
         }
+        cached.wanted = wanted;
     }
     if !forgets_first {
         forget(&mut partitions);

@@ -15,6 +15,7 @@ use super::admin::{Operation, Resource};
 use super::differences::Difference;
 use super::rule::{Call, check};
 use super::{Model, Partition};
+use crate::reads;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use klamm_protocol::time::Timestamp;
@@ -102,23 +103,16 @@ impl Log {
 
     /// Whether the offset holds a record of an aborted transaction.
     pub(crate) fn is_aborted(&self, offset: Offset) -> bool {
-        let Some(entry) =
-            self.entries_from(offset).first().filter(|it| it.header.is_transactional())
-        else {
-            return false;
-        };
-        let mut own =
-            self.transactions().into_iter().filter(|it| it.producer == entry.header.producer_id);
-        own.any(|it| {
-            it.end.is_some_and(|(marker, is_commit)| {
-                !is_commit && (it.first..marker).contains(&offset)
-            })
-        })
+        let entries = self.entries_from(offset);
+        let markers = entries.iter().filter_map(|it| Some((it.header.base_offset, it.marker?)));
+        let batch = entries.first().map(|it| &it.header).filter(|it| it.is_transactional());
+        let end = batch.and_then(|it| reads::transaction_end(it.producer_id, markers));
+        end.is_some_and(|(marker, is_commit)| !is_commit && offset < marker)
     }
 
     /// The offset up to which a consumer with this isolation level can read.
     pub(crate) fn readable_end(&self, isolation_level: i8) -> Offset {
-        if isolation_level == 1 { self.last_stable() } else { self.end() }
+        reads::readable_end(isolation_level, self.end(), self.last_stable())
     }
 }
 

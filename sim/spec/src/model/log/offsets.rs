@@ -5,6 +5,7 @@ use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::KafkaDefect;
 use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
+use crate::reads::{EARLIEST, LATEST, MAX_TIMESTAMP, first_at};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
@@ -21,9 +22,6 @@ use klamm_protocol::wire::api::offset_for_leader_epoch::{
     OffsetForLeaderTopicResult,
 };
 
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
-const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 /// Each special timestamp with the first version that has it. The last two concern tiered storage.
 const SPECIAL: [(i64, i16); 6] =
@@ -57,7 +55,7 @@ impl Log {
         } else {
             target
         };
-        all.into_iter().find(|it| it.1.0 >= least && it.0 < end).unwrap_or(NOT_FOUND)
+        first_at(Timestamp(least), &(from..end), all).unwrap_or(NOT_FOUND)
     }
 }
 

@@ -8,6 +8,7 @@ use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::ConnId;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, ReplicaState};
+use klamm_spec::reads;
 
 type Positions = SortedMap<PartitionId, FetchPartition>;
 
@@ -71,15 +72,11 @@ impl FetchSessions {
             self.sessions.remove(&fetch.session_id);
             self.opening.entry(conn).or_default()
         };
-        for topic in &fetch.forgotten_topics_data {
-            for index in &topic.partitions {
-                positions.remove(&PartitionId { topic: topic.topic_id, index: *index });
-            }
+        for (_, topic, index) in reads::forgotten(fetch) {
+            positions.remove(&PartitionId { topic, index });
         }
-        for topic in &fetch.topics {
-            positions.extend(topic.partitions.iter().map(|it| {
-                (PartitionId { topic: topic.topic_id, index: it.partition }, it.clone())
-            }));
+        for ((_, topic, index), position) in reads::requested(fetch) {
+            positions.insert(PartitionId { topic, index }, position.clone());
         }
         positions
     }
