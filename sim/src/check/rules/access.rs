@@ -283,7 +283,7 @@ fn describe(Observation { node, user, decision, during }: Observation) -> String
         ),
     };
     format!(
-        "security: node {node} {what} [{user}: {details}, at metadata offsets {} to {}]",
+        "node {node} {what} [{user}: {details}, at metadata offsets {} to {}]",
         during.start(),
         during.end()
     )
