@@ -4,6 +4,7 @@
 #![deny(unsafe_code)]
 #![warn(missing_docs)]
 
+mod brokers;
 #[doc(hidden)]
 pub mod cli;
 #[doc(hidden)]

@@ -1,5 +1,5 @@
 //! The client side of the protocol as sans-IO state machines: the producer, the consumer and the
-//! share consumer, and the rules that evaluate consumer lag.
+//! share consumer, the decisions of the administrative commands, and the lag monitor.
 //!
 //! It never uses a socket, clock or task, so the same code runs in the commands, the simulator and
 //! the consistency tests.
@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use klamm_protocol::id::Offset;
 
+pub mod admin;
 mod cluster;
 pub mod consumer;
 #[cfg(test)]

@@ -810,6 +810,14 @@ mutants! {
     DeleteIgnoresFollowers = "delete-ignores-followers",
     /// The record of a streams member lacks the tasks that it has yet to revoke.
     StreamsRevocationUnwritten = "streams-revocation-unwritten",
+    /// A plan drops the replicas of a leaving broker instead of replacing them.
+    DrainLowersReplication = "drain-lowers-replication",
+    /// An offset reset commits a position outside the log.
+    ResetUnclamped = "reset-unclamped",
+    /// A missing bucket is reported as a missing object.
+    NoBucketAsNoObject = "no-bucket-as-no-object",
+    /// The lag monitor measures lag from the oldest commit of its window instead of the newest.
+    LagOfOldestCommit = "lag-of-oldest-commit",
 }
 
 #[cfg(feature = "sim")]

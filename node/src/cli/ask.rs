@@ -2,8 +2,11 @@
 //! error formatting.
 
 use super::output::printable;
+use crate::brokers::Connected;
 use anyhow::{Context as _, Result, anyhow, bail};
 use clap::Args;
+use klamm_client::admin::Console;
+pub(super) use klamm_client::admin::address;
 use klamm_net::client::Connector;
 use klamm_net::client::admin::{Admin, NoResponse};
 use klamm_net::config::client;
@@ -11,8 +14,9 @@ use klamm_net::config::given::Given;
 use klamm_protocol::Call;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
+use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::metadata::{MetadataResponse, MetadataResponseBroker};
+use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_sys::poll_until;
 use klamm_sys::wait::Wait;
 use std::ffi::OsString;
@@ -221,20 +225,19 @@ pub(super) fn accept(what: &str, code: ErrorCode, message: Option<&str>) -> Resu
 
 /// The address of a partition's leader.
 pub(super) fn leader(metadata: &MetadataResponse, part: &TopicPartition) -> Result<Address> {
-    let topic = metadata.topics.iter().find(|topic| topic.name.as_deref() == Some(&part.topic));
-    let partition = topic
-        .and_then(|topic| topic.partitions.iter().find(|p| p.partition_index == part.partition));
-    let leader = partition
-        .and_then(|p| metadata.brokers.iter().find(|broker| broker.node_id == p.leader_id));
-    let Some(leader) = leader else {
-        bail!(
-            "{part} has no leader or does not exist; check with `klamm topic describe {}`",
-            part.topic
-        );
-    };
-    Ok(address(leader))
+    klamm_client::admin::leader(metadata, part).map_err(anyhow::Error::msg)
 }
 
-pub(super) fn address(broker: &MetadataResponseBroker) -> Address {
-    Address { host: broker.host.clone(), port: u16::try_from(broker.port).unwrap_or(0) }
+impl Console for Connected<'_> {
+    fn refusal(what: &str, code: ErrorCode, message: Option<&str>) -> anyhow::Error {
+        refusal(what, code, message)
+    }
+
+    fn warn(message: &str) {
+        eprintln!("klamm: warning: {message}");
+    }
+
+    fn format_time(time: Timestamp) -> String {
+        super::time::format(time)
+    }
 }

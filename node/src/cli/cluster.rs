@@ -6,8 +6,6 @@ mod elections;
 mod features;
 mod lost;
 mod moves;
-mod plan;
-mod racks;
 mod reassign;
 mod state;
 mod throttle;

@@ -4,11 +4,12 @@
 use super::ask::{address, briefly};
 use super::configs::{self, BROKER, Described, TOPIC};
 use super::confirm::{Confirm, records};
-use super::log_dirs::LogDirs;
 use super::output::outln;
 use super::position::Position;
 use super::{offsets, time};
+use crate::brokers::Connected;
 use anyhow::{Context as _, Result, bail};
+use klamm_client::admin::log_dirs::LogDirs;
 use klamm_config::{Key, Layers, Properties, Source, topic_keys};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
@@ -263,7 +264,7 @@ impl Risk {
         let mut kept_from = bounds.1.clone();
         if let Self::Age { ms } = self {
             let oldest = Position::Time(Timestamp(time::now().0.saturating_sub(ms).max(0)));
-            kept_from = offsets::resolve(admin, &bounds, None, oldest).await?;
+            kept_from = offsets::resolve(admin, &bounds, oldest).await?;
         }
         if self == Self::Untiering {
             kept_from.extend(local_starts(admin, topic).await?);
@@ -275,7 +276,7 @@ impl Risk {
             let (metadata, mut dirs) =
                 (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
             for broker in &metadata.brokers {
-                dirs.add(admin, &metadata, broker).await?;
+                dirs.add(&mut Connected(admin), &metadata, broker).await?;
             }
             kept_from.retain(|part, _| {
                 dirs.sizes.get(part).is_none_or(|size| *size > bytes.unsigned_abs())
@@ -291,7 +292,7 @@ async fn local_starts(admin: &mut Admin, topic: &str) -> Result<offsets::Offsets
     let (metadata, mut dirs) =
         (admin.metadata(Some(&[topic.to_owned()])).await?, LogDirs::default());
     for broker in &metadata.brokers {
-        drop(briefly(dirs.add(admin, &metadata, broker)).await);
+        drop(briefly(dirs.add(&mut Connected(admin), &metadata, broker)).await);
     }
     let starts =
         metadata.topics.iter().flat_map(|topic| &topic.partitions).filter_map(|partition| {

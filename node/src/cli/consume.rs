@@ -8,8 +8,10 @@ use super::offsets;
 use super::position::{self, Position};
 use super::produce::seed;
 use super::signals::StopSignals;
+use crate::brokers::Connected;
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, ValueEnum};
+use klamm_client::admin::offsets::{clamp, settle};
 use klamm_client::consumer::{
     Command, Config, Consumer, Event, GroupConfig, Isolation, Protocol, Reset, Target,
 };
@@ -349,14 +351,9 @@ impl Consume {
             | Position::Millis(_) => {
                 match (offsets::bounds(admin, &parts).await, from) {
                     (Ok(bounds), _) => {
-                        let mut starts = offsets::resolve(
-                            admin,
-                            &bounds,
-                            None,
-                            offsets::settle(from, &bounds.1)?,
-                        )
-                        .await?;
-                        offsets::clamp(&mut starts, &bounds);
+                        let from = settle::<Connected<'_>>(from, &bounds.1)?;
+                        let mut starts = offsets::resolve(admin, &bounds, from).await?;
+                        clamp::<Connected<'_>>(&mut starts, &bounds);
                         for (part, offset) in starts {
                             client.tell(Command::Seek { part, to: Target::Offset(offset) });
                         }

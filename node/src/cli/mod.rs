@@ -22,7 +22,6 @@ mod group;
 mod http;
 mod lag;
 mod leader_watch;
-mod log_dirs;
 mod logging;
 mod offsets;
 mod output;
@@ -40,7 +39,6 @@ mod signals;
 mod time;
 mod topic;
 mod transaction;
-mod undated;
 mod user;
 
 use anyhow::Context as _;

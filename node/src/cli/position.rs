@@ -1,11 +1,14 @@
 //! Parses a position in a log, for all commands. It refuses text that has two meanings, and the
 //! error shows how to write each.
 
-use super::time::{self, PLAUSIBLE_MIN};
+use super::time;
 use anyhow::{Result, anyhow, bail};
 use jiff::civil::{Date, DateTime};
 use jiff::fmt::temporal::Pieces;
 use jiff::{Span, SpanRelativeTo, tz};
+use klamm_client::admin::offsets::Base;
+pub(super) use klamm_client::admin::offsets::Position;
+use klamm_client::admin::undated::PLAUSIBLE_MIN;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
 
@@ -27,28 +30,6 @@ const EXPECTED: &str = "expected earliest, latest, an offset, +N, latest-N, or a
                         2026-11-23T08:00:00Z, -1h30m or @1795420800 (see --help)";
 /// A number counts as a possible Unix time up to this far ahead.
 const TEN_YEARS_MS: i64 = 3_650 * 86_400_000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
-    Offset(Offset),
-    /// A number of offsets after a base, or before it if negative.
-    Relative(Base, i64),
-    /// `+N`: after a group's offset, or after the log start if the command has no group.
-    Forward(i64),
-    /// `-N`: before the end. It is one forgotten unit away from a time.
-    Backward(i64),
-    /// The first record at or after this time.
-    Time(Timestamp),
-    /// A bare number that is a past time in milliseconds. It is ambiguous if a log has that offset.
-    Millis(Timestamp),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Base {
-    Earliest,
-    Latest,
-    Current,
-}
 
 /// The parser for options.
 pub(super) fn parse(text: &str) -> Result<Position> {

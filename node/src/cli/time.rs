@@ -4,9 +4,6 @@
 use klamm_protocol::time::Timestamp;
 use klamm_sys::clock::Clock;
 
-/// September 2001. An earlier timestamp is missing, in seconds, or from a clock that was never set.
-pub(super) const PLAUSIBLE_MIN: Timestamp = Timestamp(1_000_000_000_000);
-
 pub(super) fn now() -> Timestamp {
     Clock::new().now().wall
 }

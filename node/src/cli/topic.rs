@@ -6,12 +6,13 @@ use super::ask::{Bootstrap, accept, briefly, run};
 use super::configs::{self, TOPIC, pair};
 use super::configure::Target;
 use super::confirm::{Confirm, records};
-use super::log_dirs::LogDirs;
 use super::offsets::{self, Offsets};
 use super::output::{Output, Table, ids, outln, printable};
+use crate::brokers::Connected;
 use crate::cli::failure::fail_if_any;
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, Subcommand};
+use klamm_client::admin::log_dirs::LogDirs;
 use klamm_config::remote::ENABLE;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SharedSort as _;
@@ -254,7 +255,7 @@ async fn describe(admin: &mut Admin, names: &[String], all: bool, output: Output
     };
     for broker in metadata.brokers.iter().filter(|broker| has_responded(broker.node_id)) {
         // Sizes need a permission on the cluster, which a topic's owner may not have.
-        drop(briefly(dirs.add(admin, &metadata, broker)).await);
+        drop(briefly(dirs.add(&mut Connected(admin), &metadata, broker)).await);
     }
     let mut objects = Vec::new();
     for mut topic in metadata.topics.clone() {

@@ -321,6 +321,7 @@ fn profile_of(mutant: Mutation) -> Profile {
             Profile::Tiering
         }
         M::RemoteGapNotCrossed | M::SearchBlamesDisk | M::CopyLagNeverEnds => Profile::Tiering,
+        M::NoBucketAsNoObject => Profile::Tiering,
         M::BucketNotIdentified
         | M::ForeignWriterIgnored
         | M::UploadNotReadBack

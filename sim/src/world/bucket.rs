@@ -2,6 +2,8 @@
 //! writes that take effect long after they have timed out. For a while, the brokers may reach a
 //! wrong one instead.
 
+mod responses;
+
 use crate::plan::{SECOND, TieringKnobs, WrongBucket};
 use crate::random::Random as _;
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use klamm_log::remote::{
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
+use responses::Responses;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The maximum time until a request times out.
@@ -98,6 +101,15 @@ impl Objects {
         self.by_key.range(from..until).map(|(key, _)| key)
     }
 
+    fn list(&self, dir: &str) -> RemoteReply {
+        let names =
+            self.below(dir).filter_map(|key| key[dir.len()..].split('/').find(|it| !it.is_empty()));
+        // Listings have no guaranteed order.
+        RemoteReply::Names(
+            SortedSet::from_iter(names).into_iter().rev().map(str::to_owned).collect(),
+        )
+    }
+
     /// Performs an operation at once, without faults.
     pub(crate) fn perform(&mut self, op: RemoteOp) -> RemoteOutcome {
         match op {
@@ -135,15 +147,7 @@ impl Objects {
                         .map(Box::new),
                 ));
             }
-            RemoteOp::List { dir } => {
-                let names = self
-                    .below(&dir)
-                    .filter_map(|key| key[dir.len()..].split('/').find(|part| !part.is_empty()));
-                // Listings have no guaranteed order.
-                return Ok(RemoteReply::Names(
-                    names.collect::<SortedSet<_>>().into_iter().rev().map(str::to_owned).collect(),
-                ));
-            }
+            RemoteOp::List { dir } => return Ok(self.list(&dir)),
             RemoteOp::Delete { keys } => self.delete(keys),
             RemoteOp::DeleteAll { dir } => self.delete(self.below(&dir).cloned().collect()),
             RemoteOp::FindTime { batch, time, from } => return find_time(&batch, time, from),
@@ -216,6 +220,7 @@ pub(crate) struct Pending {
     /// When it gets its outcome, in ns.
     pub(crate) ends: u64,
     fault: Option<Fault>,
+    reaches_wrong: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -249,7 +254,9 @@ struct State {
     started: u64,
     /// By the time at which they take effect, and their number.
     in_transit: SortedMap<(u64, u64), Request>,
-    outcomes: SortedMap<u64, RemoteOutcome>,
+    /// The operations whose clients wait, and the effect of those that have had one.
+    awaited: SortedMap<u64, (RemoteOp, Option<RemoteOutcome>)>,
+    responses: Responses,
 }
 
 impl State {
@@ -288,8 +295,8 @@ impl State {
                 Some(wrong) if reaches_wrong => wrong.perform(op),
                 Some(_) | None => self.objects.perform(op),
             };
-            if is_awaited {
-                self.outcomes.insert(number, outcome);
+            if let Some((_, effect)) = self.awaited.get_mut(&number).filter(|_| is_awaited) {
+                *effect = Some(outcome);
             }
         }
     }
@@ -342,7 +349,6 @@ pub(crate) struct Bucket(Arc<Mutex<State>>);
 impl Bucket {
     pub(crate) fn new(seed: u64, knobs: TieringKnobs, objects: Objects) -> Self {
         let rng = rng::stream(seed, "bucket");
-        let (in_transit, outcomes) = (SortedMap::new(), SortedMap::new());
         Self(Arc::new(Mutex::new(State {
             knobs,
             rng,
@@ -350,8 +356,9 @@ impl Bucket {
             backup: None,
             wrong: None,
             started: 0,
-            in_transit,
-            outcomes,
+            in_transit: SortedMap::new(),
+            awaited: SortedMap::new(),
+            responses: Responses::new(seed),
         })))
     }
 
@@ -395,6 +402,7 @@ impl Bucket {
         let is_late = fault == Some(Fault::TimesOut) && rng.random_bool(0.5);
         let applied_at = now + rng.random_range(1..=if is_late { LATE } else { duration });
         state.started += 1;
+        state.awaited.insert(state.started, (op.clone(), None));
         if let RemoteOp::Put { key, is_exclusive: true, .. } = &op {
             let refusals = state
                 .objects
@@ -409,27 +417,28 @@ impl Bucket {
                 Request { op, is_awaited: fault != Some(Fault::TimesOut), reaches_wrong },
             );
         }
-        Pending { number: state.started, ends: now + duration, fault }
+        Pending { number: state.started, ends: now + duration, fault, reaches_wrong }
     }
 
     /// Call it no earlier than `pending.ends`.
     pub(crate) fn finish(&self, pending: Pending) -> RemoteOutcome {
         let state = &mut *self.state();
         state.advance(pending.ends);
-        match (pending.fault, state.outcomes.remove(&pending.number)) {
-            (Some(Fault::Garbled), Some(Ok(RemoteReply::Content(content)))) => {
-                Ok(RemoteReply::Content(state.garble(&content)))
-            }
-            (Some(Fault::Garbled), Some(Ok(RemoteReply::Ranges(mut parts)))) => {
+        let (op, effect) = state.awaited.remove(&pending.number).expect("it ends once");
+        let effect = effect.map(|effect| match effect {
+            _ if pending.fault != Some(Fault::Garbled) => effect,
+            Ok(RemoteReply::Content(content)) => Ok(RemoteReply::Content(state.garble(&content))),
+            Ok(RemoteReply::Ranges(mut parts)) => {
                 let at = state.rng.random_range(0..parts.len());
                 parts[at] = state.garble(&parts[at]);
                 Ok(RemoteReply::Ranges(parts))
             }
-            (Some(Fault::Garbled), Some(Ok(_))) => Err(RemoteFault::Exists),
-            (_, Some(outcome)) => outcome,
-            (Some(Fault::Refused), None) => Err(RemoteFault::Failed("SlowDown".to_owned())),
-            (_, None) => Err(RemoteFault::Failed("the request timed out".to_owned())),
-        }
+            Ok(_) => Err(RemoteFault::Exists),
+            Err(fault) => Err(fault),
+        });
+        let reached = state.wrong.as_ref().filter(|_| pending.reaches_wrong);
+        let is_refused = pending.fault == Some(Fault::Refused);
+        state.responses.outcome(&op, effect.as_ref(), is_refused, reached.unwrap_or(&state.objects))
     }
 
     /// Ends its faults. Requests that have timed out may still take effect, and a full bucket stays

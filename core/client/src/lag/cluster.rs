@@ -9,6 +9,7 @@ use super::lag;
 use super::window::{Commit, NewCommit, Place, Window};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, PartitionIndex};
+use klamm_protocol::mutant;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::{Topic, TopicPartition};
 use std::collections::BTreeMap;
@@ -217,6 +218,7 @@ impl Cluster {
                 .unwrap_or(Offset::ZERO)
         };
         let committed = consumed.commits().last().map(|newest| newest.offset);
+        mutant!(LagOfOldestCommit, let committed = consumed.commits().first().map(|it| it.offset));
         let offset = committed.or_else(|| consumed.uncommitted_since.map(|_| forgotten()))?;
         Some(self.first_readable(part, offset))
     }

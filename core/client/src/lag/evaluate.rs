@@ -3,6 +3,7 @@
 use super::window::Commit;
 use super::{Status, lag};
 use klamm_protocol::id::Offset;
+use klamm_protocol::probe;
 use klamm_protocol::time::Timestamp;
 
 /// Evaluates a partition from its commits, which must not be empty, and its recent end offsets,
@@ -21,6 +22,7 @@ pub(super) fn evaluate(
     // This comes first, because the window of a stopped consumer may still look healthy. A consumer
     // that recently had no lag does not count as stopped.
     if has_stopped(commits, now) && !ends.iter().any(|end| *end <= newest.offset) {
+        probe!("lag monitor: a consumer has stopped with lag");
         return Status::Stop;
     }
     // This precedes the zero-lag rule, which would report OK for a consumer that had no lag and

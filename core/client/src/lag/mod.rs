@@ -3,13 +3,16 @@
 //! [`Cluster`] holds the observed log end offsets, commits and partition owners of one cluster. It
 //! does no I/O and takes the time as an argument. The rules match Burrow 1.9
 //! (`core/internal/evaluator/caching.go`, `core/internal/storage/inmemory.go`), including edge
-//! cases. Lag in time is klamm's addition.
+//! cases. Lag in time is klamm's addition. [`Poller`] gathers the observations.
 
 mod cluster;
+mod committed;
 mod curve;
 mod evaluate;
 mod history;
 pub mod notify;
+pub mod owners;
+mod poll;
 mod polled;
 #[cfg(test)]
 mod recorded;
@@ -20,8 +23,10 @@ mod tests;
 mod window;
 
 pub use cluster::{Cluster, Owner, Settings};
+pub use committed::Committed;
 pub use curve::TimeLag;
 pub use history::Point;
+pub use poll::{DENIED_PAUSE, PollResult, Poller};
 pub use polled::{GroupObservation, Observation};
 pub use report::{GroupReport, PartitionReport};
 pub use saved_history::SavedHistory;

@@ -104,7 +104,8 @@ impl Cluster {
             forgotten.remove(part);
         }
         if let Some(consumed) = self.group_mut(group).and_then(|group| group.consumed_mut(part)) {
-            consumed.is_read = true;
+            // A commit is dropped while the end offset is unknown. The next poll must not skip it.
+            consumed.is_read = consumed.window.is_some();
             consumed.unread = 0;
         }
     }

@@ -453,6 +453,18 @@ fn a_commit_that_is_polled_and_then_read_counts_once() {
 }
 
 #[test]
+fn a_commit_that_was_read_before_its_end_offset_is_taken_from_the_next_poll() {
+    let mut cluster = cluster(&[10]);
+    cluster.record_topics(&[("words".into(), Some(2))].into());
+    for part in [words(0), words(1)] {
+        cluster.read_commit(at(1), GROUP, &part, Offset(10), at(1));
+    }
+    cluster.record_end(at(2), &words(1), Offset(30));
+    cluster.record_offsets(at(2), GROUP, &[(words(0), Offset(10)), (words(1), Offset(10))].into());
+    assert_eq!(cluster.report(GROUP, at(2)).map(|report| report.total_lag), Some(20));
+}
+
+#[test]
 fn polling_takes_over_when_commits_are_no_longer_read() {
     let mut cluster = cluster(&[100]);
     cluster.read_commit(at(1), GROUP, &words(0), Offset(10), at(1));

@@ -1,18 +1,14 @@
-//! Runs a store's operations on threads of their own and within a time limit, and tests that the
-//! store supports create-if-absent.
+//! Runs a store's operations on threads of their own and within a time limit.
 
 use super::Bucket;
-use super::folder::MARKER;
 use super::store::Store;
 use anyhow::Result;
-use bytes::Bytes;
 use klamm_log::remote::{RemoteFault, RemoteOp, RemoteOutcome};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::OnceCell;
 use tracing::instrument::WithSubscriber as _;
 
 /// For one operation, including the retries of its requests.
@@ -42,25 +38,23 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 #[derive(Clone)]
 pub(super) struct Client {
     store: Arc<Store>,
-    /// Set once the store has rejected an exclusive write to an existing object.
-    verified: Arc<OnceCell<()>>,
     stuck: Arc<AtomicUsize>,
 }
 
 impl Client {
     pub(super) fn new(url: &str, options: &[(String, String)]) -> Result<Self> {
-        Ok(Self {
-            store: Arc::new(Store::new(url, options)?),
-            verified: Arc::default(),
-            stuck: Arc::default(),
-        })
+        Ok(Self { store: Arc::new(Store::new(url, options)?), stuck: Arc::default() })
     }
 
     /// Logs whether the bucket can be used.
     pub(super) fn probe_in_background(&self, url: String) {
         let client = self.clone();
         RUNTIME.spawn(async move {
-            match client.clone().bounded(TIME_LIMIT, async move { client.verify().await }).await {
+            match client
+                .clone()
+                .bounded(TIME_LIMIT, async move { client.store.verify().await })
+                .await
+            {
                 Ok(()) => tracing::info!("tiered storage uses the bucket {url}"),
                 Err(why) => tracing::error!(
                     "cannot use the bucket {url}: {why}; tiered topics keep their records on \
@@ -113,45 +107,13 @@ impl Client {
         );
         if is_download && !self.store.is_folder() { DOWNLOAD_LIMIT } else { TIME_LIMIT }
     }
-
-    async fn run(self, op: RemoteOp) -> RemoteOutcome {
-        if matches!(op, RemoteOp::Put { is_exclusive: true, .. }) {
-            self.verify().await?;
-        }
-        self.store.perform(op).await
-    }
-
-    /// A store that ignores the condition would let a deposed leader overwrite a manifest.
-    async fn verify(&self) -> Result<(), RemoteFault> {
-        let probe = || async {
-            // Some stores answer a write to a missing bucket as if access were denied.
-            self.store.perform(RemoteOp::List { dir: String::new() }).await?;
-            // The first write succeeds in a new bucket.
-            for _ in 0..2 {
-                let content =
-                    vec![Bytes::from_static(b"This bucket holds the tiered storage of klamm.\n")];
-                match self
-                    .store
-                    .perform(RemoteOp::Put { key: MARKER.to_owned(), content, is_exclusive: true })
-                    .await
-                {
-                    Ok(_) => {}
-                    Err(RemoteFault::Exists) => return Ok(()),
-                    Err(fault) => return Err(fault),
-                }
-            }
-            Err(RemoteFault::Failed(
-                "the store ignores create-if-absent (If-None-Match), which tiered storage needs"
-                    .to_owned(),
-            ))
-        };
-        self.verified.get_or_try_init(probe).await.copied()
-    }
 }
 
 impl Bucket for Client {
     fn perform(&self, op: RemoteOp) -> Pin<Box<dyn Future<Output = RemoteOutcome> + Send>> {
-        let task = RUNTIME.spawn(self.clone().bounded(self.time_limit(&op), self.clone().run(op)));
+        let (limit, store) = (self.time_limit(&op), Arc::clone(&self.store));
+        let task =
+            RUNTIME.spawn(self.clone().bounded(limit, async move { store.perform(op).await }));
         Box::pin(async { task.await.unwrap_or_else(|_| Err(panicked())) })
     }
 }
@@ -164,6 +126,8 @@ fn panicked() -> RemoteFault {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remote::outcome::MARKER;
+    use bytes::Bytes;
     use klamm_log::remote::RemoteReply;
     use std::path::PathBuf;
     use tempfile::TempDir;

@@ -1,5 +1,6 @@
-//! Turns an error of the `object_store` crate into one line without secrets.
+//! Turns an error of the `object_store` crate into a status and one line without secrets.
 
+use super::outcome::{Failure, MISSING_BUCKET, Status};
 use klamm_net::config::secrets::{HIDDEN, one_line};
 use object_store::Error;
 use regex::Regex;
@@ -8,7 +9,6 @@ use std::sync::LazyLock;
 const LINE_CHARS_MAX: usize = 300;
 /// Hiding a shorter value would garble the message.
 const SECRET_BYTES_MIN: usize = 4;
-const MISSING_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 const WRONG_CREDENTIALS: [&str; 4] =
     ["401 Unauthorized", "403 Forbidden", "InvalidToken", "ExpiredToken"];
 const METADATA_SERVICES: [&str; 2] = ["//169.254.", "//metadata.google.internal"];
@@ -45,6 +45,17 @@ impl Secrets {
         Self(values)
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the library's errors are not exhaustive")]
+    pub(super) fn failure(&self, error: &Error) -> Failure {
+        let status = match error {
+            Error::NotFound { .. } => Status::NotFound,
+            Error::AlreadyExists { .. } => Status::Conflict,
+            Error::PermissionDenied { .. } => Status::Denied,
+            _ => Status::Other,
+        };
+        Failure { status, response: error.to_string(), description: self.describe(error) }
+    }
+
     /// The innermost cause. Of a response it keeps only the status and the error code, because the
     /// body may repeat the credentials.
     pub(super) fn describe(&self, error: &Error) -> String {
@@ -78,12 +89,6 @@ impl Secrets {
     }
 }
 
-/// The library reports a missing bucket in the same way as a missing object.
-pub(super) fn is_missing_object(error: &Error) -> bool {
-    matches!(error, Error::NotFound { .. })
-        && !CODE.captures(&error.to_string()).is_some_and(|code| MISSING_BUCKET.contains(&&code[1]))
-}
-
 /// Wraps an error so that it means neither a missing nor an existing object.
 pub(super) fn generic(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Generic { store: "bucket", source: Box::new(error) }
@@ -95,15 +100,13 @@ mod tests {
 
     #[test]
     fn a_missing_bucket_is_not_a_missing_object() {
-        let not_found = |code| Error::NotFound {
-            path: "a".to_owned(),
-            source: format!("<Error><Code>{code}</Code></Error>").into(),
+        let is_missing = |code| {
+            let source = format!("<Error><Code>{code}</Code></Error>").into();
+            Secrets::new(&[])
+                .failure(&Error::NotFound { path: "a".to_owned(), source })
+                .is_missing_object()
         };
-        let codes = ["NoSuchKey", "BlobNotFound", "NoSuchBucket", "ContainerNotFound"];
-        assert_eq!(
-            codes.map(|code| is_missing_object(&not_found(code))),
-            [true, true, false, false]
-        );
+        assert_eq!(["NoSuchKey", "NoSuchBucket"].map(is_missing), [true, false]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A bucket in a local or mounted folder (`file://`).
 
 use super::errors;
+use super::outcome::MARKER;
 use klamm_sys::fs::private;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -12,9 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The object that a node creates at the top of its bucket. It also keeps the removal of empty
-/// folders from reaching the root.
-pub(super) const MARKER: &str = "klamm-bucket";
 /// A temporary file of this age was left by a crash.
 const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 

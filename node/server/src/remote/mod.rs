@@ -9,6 +9,8 @@ mod errors;
 #[cfg(feature = "http")]
 mod folder;
 #[doc(hidden)]
+pub mod outcome;
+#[doc(hidden)]
 pub mod restore;
 #[cfg(feature = "http")]
 mod store;

@@ -3,6 +3,7 @@
 use super::cloud;
 use super::errors::{self, Secrets};
 use super::folder::Folder;
+use super::outcome::{Classifier, Response};
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -27,6 +28,7 @@ pub(super) struct Store {
     /// For `file://`.
     folder: Option<Arc<Folder>>,
     secrets: Secrets,
+    classifier: Classifier,
 }
 
 impl Store {
@@ -53,6 +55,7 @@ impl Store {
                 transfers: open("1day")?,
                 folder: None,
                 secrets,
+                classifier: Classifier::default(),
             });
         }
         if let Some((key, _)) = options.first() {
@@ -68,6 +71,7 @@ impl Store {
             transfers: folder.objects(),
             folder: Some(Arc::new(folder)),
             secrets,
+            classifier: Classifier::default(),
         })
     }
 
@@ -81,39 +85,16 @@ impl Store {
                 .await
                 .expect("the search does not panic");
         }
-        let source = match &op {
-            RemoteOp::Get { key }
-            | RemoteOp::GetRanges { key, .. }
-            | RemoteOp::Inspect { key, .. }
-            | RemoteOp::Copy { from: key, .. } => Some(key.clone()),
-            RemoteOp::Put { .. }
-            | RemoteOp::List { .. }
-            | RemoteOp::Delete { .. }
-            | RemoteOp::DeleteAll { .. }
-            | RemoteOp::FindTime { .. } => None,
-        };
-        let may_exist = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
-        let error = match self.checked(op).await {
-            Ok(reply) => return Ok(reply),
-            Err(error) => error,
-        };
-        Err(match source {
-            Some(key) if self.is_missing(&key, &error).await => RemoteFault::NotFound,
-            None if may_exist && matches!(error, Error::AlreadyExists { .. }) => {
-                RemoteFault::Exists
-            }
-            Some(_) | None => RemoteFault::Failed(self.secrets.describe(&error)),
-        })
+        self.classifier.perform(op, &|op| self.send(op)).await
     }
 
-    /// Some stores deny access to a missing object if the permission to list is limited to a
-    /// prefix. A listing then decides.
-    async fn is_missing(&self, key: &str, error: &Error) -> bool {
-        let Error::PermissionDenied { .. } = error else { return errors::is_missing_object(error) };
-        let (dir, name) = key.rsplit_once('/').unwrap_or(("", key));
-        self.checked(RemoteOp::List { dir: dir.to_owned() })
-            .await
-            .is_ok_and(|reply| reply.into_names().iter().all(|listed| listed != name))
+    /// Tests that the store supports create-if-absent, unless that is known.
+    pub(super) async fn verify(&self) -> Result<(), RemoteFault> {
+        self.classifier.verify(&|op| self.send(op)).await
+    }
+
+    async fn send(&self, op: RemoteOp) -> Response {
+        self.checked(op).await.map_err(|error| self.secrets.failure(&error))
     }
 
     /// A result counts only if the folder was there both before and after the operation.
@@ -254,7 +235,8 @@ impl Store {
     async fn delete(&self, paths: BoxStream<'static, Result<Path, Error>>) -> Result<(), Error> {
         let mut results = self.objects.delete_stream(paths);
         while let Some(result) = results.next().await {
-            result.err().filter(|error| !errors::is_missing_object(error)).map_or(Ok(()), Err)?;
+            let is_gone = |error: &Error| self.secrets.failure(error).is_missing_object();
+            result.err().filter(|error| !is_gone(error)).map_or(Ok(()), Err)?;
         }
         Ok(())
     }

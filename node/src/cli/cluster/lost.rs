@@ -4,15 +4,15 @@
 //! restarts its log at the end of the bucket's records (docs/internals/adr/0024). A former replica
 //! that returns finds that it was reassigned, and deletes its log.
 
-use super::plan::{Plan, Racks};
-use super::reassign::Layout;
 use super::state::partitions;
 use super::{elections, moves};
+use crate::brokers::Connected;
 use crate::cli::configs;
 use crate::cli::confirm::Confirm;
 use crate::cli::offsets;
 use crate::cli::output::{ids, outln};
 use anyhow::{Result, anyhow, bail};
+use klamm_client::admin::reassign::{self, Layout, Plan, Racks};
 use klamm_config::remote::ENABLE;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::id::BrokerId;
@@ -78,7 +78,7 @@ pub(super) async fn continue_from_bucket(
     parts: &BTreeSet<TopicPartition>,
     confirm: Confirm,
 ) -> Result<()> {
-    let layout = Layout::read(admin, None).await?;
+    let layout = super::reassign::read(admin, None).await?;
     let tiered = tiered(admin, parts.iter().map(|part| &*part.topic).collect()).await?;
     if let Some(part) = parts.iter().find(|part| !tiered.contains_key(&*part.topic)) {
         bail!(
@@ -115,8 +115,8 @@ pub(super) async fn continue_from_bucket(
         return Ok(());
     }
     let targets = BTreeMap::from_iter(targets);
-    moves::submit(
-        admin,
+    reassign::submit(
+        &mut Connected(admin),
         &Vec::from_iter(targets.iter().map(|(part, to)| (*part, Some(&to[..])))),
         true,
     )

@@ -1,22 +1,19 @@
 //! Carries out a rebalance or a decommission. All progress is in the cluster, so a command may be
 //! interrupted and repeated.
 
-use super::plan::{Plan, Racks};
-use super::racks::{self, Placement, Review};
 use super::state::{from_controller, partitions, quorum};
-use super::throttle::{self, Copies, Throttle};
+use super::throttle::{self, Throttle};
 use super::{elections, lost, moves};
+use crate::brokers::Connected;
 use crate::cli::ask::{accept, address};
 use crate::cli::configs::{self, BROKER};
 use crate::cli::confirm::Confirm;
-use crate::cli::log_dirs::LogDirs;
 use crate::cli::output::{Table, ids, outln};
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use clap::Args;
+use klamm_client::admin::reassign::{self, Factor, Layout, Move, Obstacle, Racks, Review};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
-use klamm_protocol::collections::SharedSort as _;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
@@ -30,8 +27,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const CORDON: &str = "cordoned.log.dirs";
-/// The replication factor of the internal topics in a cluster that is large enough.
-const INTERNAL_REPLICAS: usize = 3;
 /// How far a broker's metadata may be behind the controller.
 const METADATA_DELAY: Duration = Duration::from_secs(10);
 
@@ -45,23 +40,6 @@ pub(super) struct Options {
     throttle: Option<i64>,
 }
 
-/// The cluster as it will be when its current reassignments are complete.
-#[derive(Debug)]
-pub(super) struct Layout {
-    pub(super) metadata: MetadataResponse,
-    /// In the order in which they should move: each topic gives up the same share.
-    pub(super) partitions: Vec<(TopicPartition, Vec<BrokerId>)>,
-    pub(super) moving: Copies,
-    pub(super) dirs: LogDirs,
-}
-
-#[derive(Debug)]
-struct Move {
-    part: TopicPartition,
-    from: Vec<BrokerId>,
-    to: Vec<BrokerId>,
-}
-
 impl Options {
     /// With `may_lower`, partitions with more than `replicas` lose some.
     pub(super) async fn rebalance(
@@ -71,37 +49,16 @@ impl Options {
         replicas: Option<usize>,
         may_lower: bool,
     ) -> Result<()> {
-        let layout = Layout::read(admin, Some(topics).filter(|topics| !topics.is_empty())).await?;
-        let racks = layout.racks(admin, &BTreeSet::new()).await?;
-        let internal: Vec<&str> = layout
-            .metadata
-            .topics
-            .iter()
-            .filter(|it| it.is_internal)
-            .filter_map(|it| it.name.as_deref())
-            .collect();
-        let wanted = |topic: &str, current: usize| {
-            let least =
-                if internal.contains(&topic) { INTERNAL_REPLICAS.min(racks.len()) } else { 0 };
-            replicas.unwrap_or(0).max(least).max(if may_lower { 0 } else { current })
-        };
-        let kept = layout.partitions.iter().filter(|(part, current)| {
-            replicas.is_some_and(|asked| asked < wanted(&part.topic, current.len()))
-        });
-        if let kept @ 1.. = kept.count() {
+        let layout = read(admin, Some(topics).filter(|topics| !topics.is_empty())).await?;
+        let racks = usable(admin, &layout, &BTreeSet::new()).await?;
+        let factor = Factor { replicas, may_lower };
+        if let kept @ 1.. = layout.count_above(&racks, factor) {
             eprintln!(
                 "klamm: warning: {kept} partition(s) keep more replicas; `--topic NAME --lower` \
                  removes some, except of internal topics"
             );
         }
-        let mut plan = layout.plan(&racks, wanted)?;
-        plan.balance(&Vec::from_iter(
-            layout
-                .partitions
-                .iter()
-                .map(|(part, _)| layout.dirs.sizes.get(part).copied().unwrap_or(0)),
-        ));
-        let moves = layout.moves(plan);
+        let moves = layout.rebalance(&racks, factor).map_err(anyhow::Error::msg)?;
         if self.approve(admin, &layout, &racks, &moves).await? {
             self.execute(admin, &layout, &moves).await?;
             confirm(admin, &moves).await?;
@@ -122,24 +79,17 @@ impl Options {
         admin: &mut Admin,
         brokers: BTreeSet<BrokerId>,
     ) -> Result<()> {
-        let layout = Layout::read(admin, None).await?;
-        let holds = |layout: &Layout, broker| {
-            layout
-                .partitions
-                .iter()
-                .find(|(_, replicas)| replicas.contains(&broker))
-                .map(|(part, _)| part.clone())
-        };
+        let layout = read(admin, None).await?;
         let registered = registered(admin).await;
         let is_known = |id: &&BrokerId| {
             registered.as_ref().is_none_or(|all| all.contains(*id))
-                || holds(&layout, **id).is_some()
+                || layout.replica_on(**id).is_some()
         };
         if let Some(id) = brokers.iter().find(|id| !is_known(id)) {
             bail!("broker {id} is not registered; `klamm cluster describe` lists the brokers");
         }
-        let racks = layout.racks(admin, &brokers).await?;
-        let moves = layout.moves(layout.plan(&racks, |_, current| current)?);
+        let racks = usable(admin, &layout, &brokers).await?;
+        let moves = layout.drain(&racks).map_err(anyhow::Error::msg)?;
         if !self.approve(admin, &layout, &racks, &moves).await? {
             for broker in brokers
                 .iter()
@@ -154,10 +104,10 @@ impl Options {
         }
         self.execute(admin, &layout, &moves).await?;
         // A topic may have been created meanwhile.
-        let after = Layout::read(admin, None).await?;
+        let after = read(admin, None).await?;
         let voters = quorum(admin).await?.current_voters;
         for broker in brokers {
-            if let Some(part) = holds(&after, broker) {
+            if let Some(part) = after.replica_on(broker) {
                 bail!("broker {broker} still has a replica of {part}; run this command again");
             }
             if voters.iter().any(|voter| voter.replica_id == broker) {
@@ -198,21 +148,10 @@ impl Options {
             moves.len(),
             layout.moving.len()
         );
-        let Review { weakened, remaining } = layout.review_racks(admin, usable, moves).await;
-        remaining.iter().for_each(|reason| eprintln!("klamm: warning: {reason}"));
-        let mut losses: Vec<String> = weakened
-            .iter()
-            .map(|reason| format!("this weakens the spread over racks: {reason}"))
-            .collect();
-        let lowered = moves.iter().filter(|it| it.to.len() < it.from.len());
-        if let Some(fewest) = lowered.clone().map(|it| it.to.len()).min() {
-            let deleted: usize = lowered.clone().map(|it| it.from.len() - it.to.len()).sum();
-            losses.push(format!(
-                "this deletes {deleted} replica(s) of {} partition(s), and leaves as few as \
-                 {fewest}",
-                lowered.count()
-            ));
-        }
+        let min_insync =
+            if layout.has_racks() { min_insync(admin, layout).await } else { BTreeMap::new() };
+        let Review { losses, warnings } = layout.review(usable, moves, &min_insync);
+        warnings.iter().for_each(|reason| eprintln!("klamm: warning: {reason}"));
         self.confirm.approve(&losses)
     }
 
@@ -227,18 +166,7 @@ impl Options {
             Some(rate) => Throttle::set(admin, &copies, rate).await?,
             None => Throttle::default(),
         };
-        let (resized, moved): (Vec<&Move>, Vec<&Move>) =
-            moves.iter().partition(|it| it.from.len() != it.to.len());
-        // Stale metadata still lists the replicas that a reassignment has removed. A plan made from
-        // it must not keep them.
-        for (batch, may_resize) in [(resized, true), (moved, false)] {
-            moves::submit(
-                admin,
-                &Vec::from_iter(batch.iter().map(|it| (&it.part, Some(&it.to[..])))),
-                may_resize,
-            )
-            .await?;
-        }
+        reassign::start(&mut Connected(admin), moves).await?;
         if moves.iter().any(|it| !it.added().is_empty()) {
             outln!("if this is interrupted, the moves go on; run the same command again to finish");
         }
@@ -262,161 +190,51 @@ impl Options {
     }
 }
 
-impl Move {
-    fn added(&self) -> Vec<BrokerId> {
-        self.to.iter().copied().filter(|id| !self.from.contains(id)).collect()
-    }
+/// Reads the layout of these topics, or of all.
+pub(super) async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Layout> {
+    let ongoing = from_controller(moves::ongoing(admin)).await?;
+    Layout::read(&mut Connected(admin), ongoing, topics).await
 }
 
-impl Layout {
-    pub(super) async fn read(admin: &mut Admin, topics: Option<&[String]>) -> Result<Self> {
-        let mut targets = from_controller(moves::ongoing(admin)).await?;
-        // The controller answered that, and a broker's metadata is a moment behind it.
-        tokio::time::sleep(moves::POLL_INTERVAL).await;
-        let metadata = admin.metadata(topics).await?;
-        let (mut ranked, mut moving) = (Vec::new(), Copies::new());
-        for topic in &metadata.topics {
-            let name = topic.name.as_deref().unwrap_or_default();
-            let message = (topic.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
-                .then_some("the topic does not exist");
-            accept(&format!("`{name}`"), topic.error_code, message)?;
-            for partition in topic.partitions.iter().filter(|it| !it.replica_nodes.is_empty()) {
-                let part = TopicPartition::new(name, partition.partition_index.0);
-                let ongoing = targets.remove(&part);
-                moving.extend(
-                    ongoing.clone().map(|it| (part.clone(), [it.replicas, it.adding_replicas])),
-                );
-                let target = ongoing.map(|it| {
-                    it.replicas
-                        .into_iter()
-                        .filter(|id| !it.removing_replicas.contains(id))
-                        .collect()
-                });
-                let rank = (u64::from(part.partition.0.unsigned_abs()) << 32)
-                    / topic.partitions.len() as u64;
-                ranked.push((
-                    rank,
-                    part,
-                    target.unwrap_or_else(|| partition.replica_nodes.clone()),
-                ));
-            }
-        }
-        ranked.shared_sort();
-        let mut dirs = LogDirs::default();
-        for broker in &metadata.brokers {
-            if let Err(why) = dirs.add(admin, &metadata, broker).await {
-                eprintln!(
-                    "klamm: warning: planning without the sizes on broker {}, and whether it is \
-                     cordoned: {why:#}",
-                    broker.node_id
-                );
-            }
-        }
-        Ok(Self {
-            metadata,
-            partitions: ranked.into_iter().map(|(_, part, replicas)| (part, replicas)).collect(),
-            moving,
-            dirs,
-        })
-    }
-
-    /// The brokers that remain. A move cannot complete without all of them, nor without a leader to
-    /// copy from.
-    async fn racks(&self, admin: &mut Admin, leaving: &BTreeSet<BrokerId>) -> Result<Racks> {
-        let remain = self.metadata.brokers.iter().filter(|it| {
-            !leaving.contains(&it.node_id) && !self.dirs.cordoned.contains(&it.node_id)
-        });
-        let racks: Racks = remain.map(|it| (it.node_id, it.rack.clone())).collect();
-        let holders = self.partitions.iter().flat_map(|(_, replicas)| replicas);
-        let missing: BTreeSet<BrokerId> = holders
-            .copied()
-            .filter(|id| !racks.contains_key(id) && !leaving.contains(id))
-            .collect();
-        if let Some(id) = missing.first() {
-            let all: Vec<String> = missing.union(leaving).map(ToString::to_string).collect();
-            let problem = if self.dirs.cordoned.contains(id) {
+/// The brokers that may hold replicas, or what the user must do first.
+async fn usable(admin: &mut Admin, layout: &Layout, leaving: &BTreeSet<BrokerId>) -> Result<Racks> {
+    match layout.usable(leaving) {
+        Ok(racks) => Ok(racks),
+        Err(Obstacle::Unusable(holders)) => {
+            let id = holders.first().expect("the set is not empty");
+            let all: Vec<String> = holders.union(leaving).map(ToString::to_string).collect();
+            let problem = if layout.dirs.cordoned.contains(id) {
                 format!("is cordoned, but has replicas; unset its `{CORDON}`")
             } else {
                 "is offline; start it".to_owned()
             };
-            bail!("broker {id} {problem}, or run `klamm cluster decommission {}`", all.join(" "));
+            bail!("broker {id} {problem}, or run `klamm cluster decommission {}`", all.join(" "))
         }
-        if let Some((topic, it)) = partitions(&self.metadata).find(|(_, it)| it.leader_id.0 < 0) {
-            let advice = lost::advice(admin, &self.metadata, |_| true)
+        Err(Obstacle::Leaderless(part, replicas)) => {
+            let advice = lost::advice(admin, &layout.metadata, |_| true)
                 .await
                 .map(|advice| format!("\n{advice}"))
                 .unwrap_or_default();
-            let (index, replicas) = (it.partition_index, ids(&it.replica_nodes));
-            bail!("{topic}-{index} has no leader; start one of the brokers {replicas}{advice}");
+            bail!("{part} has no leader; start one of the brokers {}{advice}", ids(&replicas))
         }
-        Ok(racks)
     }
+}
 
-    /// `wanted` gives the new replication factor, from the topic and the current one.
-    fn plan<'a>(
-        &self,
-        racks: &'a Racks,
-        wanted: impl Fn(&str, usize) -> usize,
-    ) -> Result<Plan<'a>> {
-        let partitions = self.partitions.iter().map(|(part, replicas)| {
-            match wanted(&part.topic, replicas.len()) {
-                wanted if wanted > racks.len() => Err(anyhow!(
-                    "{part} needs {wanted} brokers, but would have only {}; add a broker first",
-                    racks.len()
-                )),
-                wanted => Ok((replicas.clone(), wanted)),
-            }
-        });
-        Ok(Plan::new(racks, partitions.collect::<Result<_, _>>()?))
+/// The `min.insync.replicas` of those topics for which it can be read.
+async fn min_insync(admin: &mut Admin, layout: &Layout) -> BTreeMap<String, usize> {
+    const MIN_INSYNC: &str = "min.insync.replicas";
+    let names: Vec<String> =
+        layout.metadata.topics.iter().filter_map(|topic| topic.name.clone()).collect();
+    let mut min_insync = BTreeMap::new();
+    for (topic, described) in
+        configs::describe_topics(admin, &names, &[MIN_INSYNC]).await.unwrap_or_default()
+    {
+        let value = described
+            .ok()
+            .and_then(|described| configs::value(&described, MIN_INSYNC)?.parse().ok());
+        min_insync.extend(value.map(|value| (topic, value)));
     }
-
-    /// Finds nothing in a cluster without racks.
-    async fn review_racks(&self, admin: &mut Admin, usable: &Racks, moves: &[Move]) -> Review {
-        const MIN_INSYNC: &str = "min.insync.replicas";
-        let online: Racks =
-            self.metadata.brokers.iter().map(|it| (it.node_id, it.rack.clone())).collect();
-        if online.values().all(Option::is_none) {
-            return Review::default();
-        }
-        let names: Vec<String> =
-            self.metadata.topics.iter().filter_map(|topic| topic.name.clone()).collect();
-        let mut min_insync = BTreeMap::<String, usize>::new();
-        for (topic, described) in
-            configs::describe_topics(admin, &names, &[MIN_INSYNC]).await.unwrap_or_default()
-        {
-            let value = described
-                .ok()
-                .and_then(|described| configs::value(&described, MIN_INSYNC)?.parse().ok());
-            min_insync.extend(value.map(|value| (topic, value)));
-        }
-        let targets: BTreeMap<&TopicPartition, &[BrokerId]> =
-            moves.iter().map(|it| (&it.part, &it.to[..])).collect();
-        let mut placements = Vec::new();
-        for (part, from) in &self.partitions {
-            let to = targets.get(part).copied().unwrap_or(from);
-            // A partition never needs more in-sync replicas than it has.
-            placements.push(Placement {
-                part,
-                from,
-                to,
-                min_insync: min_insync.get(&*part.topic).map_or(1, |it| to.len().min(*it)),
-            });
-        }
-        racks::review(&online, usable, &placements)
-    }
-
-    fn moves(&self, plan: Plan<'_>) -> Vec<Move> {
-        let changed = self
-            .partitions
-            .iter()
-            .zip(plan.into_assignments())
-            .filter(|((_, from), to)| from != to);
-        let mut moves: Vec<Move> = changed
-            .map(|((part, from), to)| Move { part: part.clone(), from: from.clone(), to })
-            .collect();
-        moves.shared_sort_by(|a, b| a.part.cmp(&b.part));
-        moves
-    }
+    min_insync
 }
 
 /// A reassignment also ends when someone cancels or replaces it.

@@ -5,6 +5,7 @@ use crate::cli::ask::{accept, address, briefly};
 use crate::cli::output::{Output, Table, ids, outln};
 use crate::cli::program::Program;
 use anyhow::{Context as _, Result, anyhow};
+pub(super) use klamm_client::admin::partitions;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
@@ -96,15 +97,6 @@ async fn programs(
         programs.extend(task.await.ok().and_then(Result::ok).map(|program| (id, program)));
     }
     programs
-}
-
-/// Each partition with the name of its topic.
-pub(super) fn partitions(
-    metadata: &MetadataResponse,
-) -> impl Iterator<Item = (&str, &MetadataResponsePartition)> + Clone {
-    metadata.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|it| (topic.name.as_deref().unwrap_or_default(), it))
-    })
 }
 
 impl State {

@@ -10,6 +10,7 @@ use super::moves;
 use crate::cli::ask::address;
 use crate::cli::configs::{self, BROKER, Described, TOPIC};
 use anyhow::Result;
+use klamm_client::admin::reassign::Copies;
 use klamm_config::Source;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
@@ -25,9 +26,6 @@ const LISTS: [&str; 2] =
 const MARKER: &str = "2147483647:0";
 /// A config has at most 32,767 bytes.
 const LIST_BYTES_MAX: usize = 32_000;
-
-/// The brokers that send each partition, and those that receive it.
-pub(super) type Copies = BTreeMap<TopicPartition, [Vec<BrokerId>; 2]>;
 
 /// What only the running command can undo.
 #[derive(Debug, Default)]

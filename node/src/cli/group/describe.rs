@@ -2,11 +2,13 @@
 
 use super::lag::{self, Progress};
 use super::share::{self, ShareGroup};
+use crate::brokers::Connected;
 use crate::cli::ask::{accept, briefly, reach, refusal};
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{Output, Table, outln, printable};
-use crate::monitoring::lag::owners;
 use anyhow::{Context as _, Result};
+use klamm_client::admin::reset;
+use klamm_client::lag::owners;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::ApiKey;
 use klamm_protocol::address::Address;
@@ -16,7 +18,6 @@ use klamm_protocol::id::Offset;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
 use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
-use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
 use klamm_protocol::wire::api::streams_group_describe::StreamsGroupDescribeRequest;
 use klamm_sys::poll_until;
 use serde_json::json;
@@ -24,23 +25,7 @@ use std::collections::BTreeMap;
 
 /// A group's committed offsets.
 pub(super) async fn committed(admin: &mut Admin, at: &Address, group: &str) -> Result<Offsets> {
-    let request = OffsetFetchRequest {
-        group_id: group.to_owned(),
-        topics: None,
-        ..OffsetFetchRequest::default()
-    };
-    let response = admin.call_at(at, request, 7).await?;
-    accept(&format!("cannot fetch the offsets of `{group}`"), response.error_code, None)?;
-    let all = response
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |p| (&topic.name, p)));
-    Ok(all
-        .filter(|(_, p)| p.committed_offset.0 >= 0)
-        .map(|(name, p)| {
-            (TopicPartition::new(name.as_str(), p.partition_index.0), p.committed_offset)
-        })
-        .collect())
+    reset::committed(&mut Connected(admin), at, group).await
 }
 
 /// A group's committed offsets, once its coordinator is available.

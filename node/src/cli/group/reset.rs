@@ -2,24 +2,19 @@
 
 use super::describe::{committed, members};
 use super::{file, share};
+use crate::brokers::Connected;
 use crate::cli::ask::{accept, group_id};
 use crate::cli::confirm::{Confirm, records};
 use crate::cli::failure::fail_if_any;
-use crate::cli::offsets::{self, Bounds, Offsets};
+use crate::cli::offsets::{self, Offsets};
 use crate::cli::output::{Table, outln, printable};
 use crate::cli::position::{self, Position};
-use crate::cli::{time, undated};
 use anyhow::{Result, bail};
 use clap::{ArgGroup, Args};
+use klamm_client::admin::reset::{self, Source};
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
-use klamm_protocol::collections::SortedMap;
-use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::topic::TopicPartition;
-use klamm_protocol::wire::api::offset_commit::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 use klamm_protocol::wire::api::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
@@ -95,7 +90,9 @@ impl Reset {
             ),
             Some(0) | None => {}
         }
-        let (wanted, (starts, _)) = self.wanted(admin, &old).await?;
+        let source = self.source(admin, &old).await?;
+        let reset::Reset { offsets: wanted, skipped } =
+            reset::plan(&mut Connected(admin), members.map(|_| &old), source).await?;
         if wanted.is_empty() {
             bail!(
                 "no offsets match; check the names with `klamm group list` and `klamm group \
@@ -112,14 +109,6 @@ impl Reset {
                 "klamm: warning: there is no group `{shown}`; the reset creates it as {kind}"
             );
         }
-        // An existing group has yet to read a partition for which it has no offset.
-        let next =
-            |part, start| old.get(part).map(|old| *old.max(start)).or(members.map(|_| *start));
-        let unread = starts
-            .iter()
-            .filter_map(|(part, start)| Some((part.clone(), next(part, start)?)))
-            .collect();
-        let skipped = offsets::distance(&unread, &wanted);
         let loss = format!(
             "{shown}: this skips {} that the group has not consumed",
             records(Some(skipped))
@@ -130,7 +119,7 @@ impl Reset {
         ) {
             (false, _) => {}
             (true, true) => share::reset(admin, &at, name, &wanted).await?,
-            (true, false) => commit(admin, &at, name, &wanted).await?,
+            (true, false) => reset::commit(&mut Connected(admin), &at, name, &wanted).await?,
         }
         let rows = wanted.iter().map(|(part, offset)| {
             [
@@ -145,8 +134,7 @@ impl Reset {
         Ok(())
     }
 
-    /// The new offsets, and the bounds of their logs.
-    async fn wanted(&self, admin: &mut Admin, old: &Offsets) -> Result<(Offsets, Bounds)> {
+    async fn source(&self, admin: &mut Admin, old: &Offsets) -> Result<Source> {
         let named = offsets::partitions_of_all(admin, &self.places).await?;
         let mut copied = match (self.to, &self.to_group, &self.to_file) {
             (Some(to), ..) => {
@@ -155,51 +143,15 @@ impl Reset {
                 } else {
                     Vec::from_iter(named)
                 };
-                let bounds = offsets::bounds(admin, &parts).await?;
-                return Ok((at_position(admin, &bounds, old, to).await?, bounds));
+                return Ok(Source::Position(to, parts));
             }
             (_, Some(other), _) => State::read(admin, other).await?.offsets,
             (.., Some(path)) => file::read(path, &self.group)?,
             (None, None, None) => unreachable!("one of the options is required"),
         };
         copied.retain(|part, _| self.places.is_empty() || named.contains(part));
-        let bounds = offsets::bounds(admin, &Vec::from_iter(copied.keys().cloned())).await?;
-        offsets::clamp(&mut copied, &bounds);
-        Ok((copied, bounds))
+        Ok(Source::Copy(copied))
     }
-}
-
-async fn at_position(
-    admin: &mut Admin,
-    bounds: &Bounds,
-    old: &Offsets,
-    position: Position,
-) -> Result<Offsets> {
-    let (starts, ends) = bounds;
-    let position = offsets::settle(position, ends)?;
-    let mut wanted = offsets::resolve(admin, bounds, Some(old), position).await?;
-    offsets::clamp(&mut wanted, bounds);
-    let Position::Time(time) = position else { return Ok(wanted) };
-    for (part, offset) in &wanted {
-        if let Some(old) = old.get(part)
-            && let Some(record) =
-                undated::first(admin, part, starts[part].max(*old)..*offset).await?
-        {
-            bail!(
-                "{part}: the group has not consumed the record at offset {}, whose timestamp {} \
-                 does not tell its age; reset to an offset instead",
-                record.offset,
-                record.timestamp.0
-            );
-        }
-        if *offset == ends[part] {
-            eprintln!(
-                "klamm: warning: {part}: no record at or after {}; using the end offset {offset}",
-                time::format(time)
-            );
-        }
-    }
-    Ok(wanted)
 }
 
 pub(super) async fn delete_offsets(
@@ -255,38 +207,4 @@ pub(super) async fn delete_offsets(
         }
     }
     fail_if_any(&refused)
-}
-
-/// Commits as administrators do: without being a member, which only an empty group allows.
-async fn commit(admin: &mut Admin, at: &Address, group: &str, offsets: &Offsets) -> Result<()> {
-    let mut topics = SortedMap::<String, Vec<(PartitionIndex, Offset)>>::new();
-    for (part, offset) in offsets {
-        topics.entry(part.topic.to_string()).or_default().push((part.partition, *offset));
-    }
-    let partition = |(partition_index, committed_offset)| OffsetCommitRequestPartition {
-        partition_index,
-        committed_offset,
-        ..OffsetCommitRequestPartition::default()
-    };
-    let topics = topics.into_iter().map(|(name, parts)| OffsetCommitRequestTopic {
-        name,
-        partitions: parts.into_iter().map(partition).collect(),
-        ..OffsetCommitRequestTopic::default()
-    });
-    let request = OffsetCommitRequest {
-        group_id: group.to_owned(),
-        generation_id_or_member_epoch: -1,
-        topics: topics.collect(),
-        ..OffsetCommitRequest::default()
-    };
-    let response = admin.call_at(at, request, 8).await?;
-    for answer in response
-        .topics
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .filter(|answer| answer.error_code != ErrorCode::NONE)
-    {
-        accept(&format!("cannot reset `{group}`"), answer.error_code, None)?;
-    }
-    Ok(())
 }

@@ -1,6 +1,7 @@
 //! `klamm topic trim`: deletes the oldest records of a topic.
 
 use super::TIMEOUT_MS;
+use crate::brokers::Connected;
 use crate::cli::ask::{accept, refusal};
 use crate::cli::configs::{self, TOPIC};
 use crate::cli::confirm::{Confirm, records};
@@ -8,9 +9,11 @@ use crate::cli::failure::fail_if_any;
 use crate::cli::offsets::{self, Bounds, Offsets};
 use crate::cli::output::outln;
 use crate::cli::position::{self, Position};
-use crate::cli::{time, undated};
+use crate::cli::time;
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
+use klamm_client::admin::offsets::{by_leader, settle};
+use klamm_client::admin::undated;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
 use klamm_protocol::error::ErrorCode;
@@ -57,7 +60,7 @@ impl Trim {
         // Each request makes its broker rewrite a checkpoint of all logs, so one for each partition
         // would take quadratic time.
         let ((leaders, mut problems), mut outcomes) =
-            (offsets::by_leader(admin, &parts).await?, BTreeMap::new());
+            (by_leader(&mut Connected(admin), &parts).await?, BTreeMap::new());
         for (at, parts) in &leaders {
             for batch in parts.chunks(offsets::BATCH) {
                 match delete_records(admin, at, batch, &wanted).await {
@@ -92,15 +95,16 @@ impl Trim {
             );
         }
         let (starts, ends) = bounds;
-        let position = offsets::settle(self.before, ends)?;
-        let mut wanted = offsets::resolve(admin, bounds, None, position).await?;
+        let position = settle::<Connected<'_>>(self.before, ends)?;
+        let mut wanted = offsets::resolve(admin, bounds, position).await?;
         for (part, offset) in &mut wanted {
             if *offset > ends[part] {
                 bail!("offset {offset} is not in {part}, which ends at {}", ends[part]);
             }
             *offset = starts[part].max(*offset);
             if let Position::Time(before) = position
-                && let Some(record) = undated::first(admin, part, starts[part]..*offset).await?
+                && let Some(record) =
+                    undated::first(&mut Connected(admin), part, starts[part]..*offset).await?
             {
                 bail!(
                     "{part}: the record at offset {0} has the timestamp {1}, so it may be newer \

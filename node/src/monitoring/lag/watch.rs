@@ -1,11 +1,12 @@
 //! The monitor's polling tasks and their shared state.
 
-use super::commits::{Commits, Committed};
+use super::commits::Commits;
 use super::config::{Config, Watched};
 use super::file::Details;
-use super::look::{PollResult, Poller};
-use klamm_client::lag::{Cluster, Observation};
+use crate::brokers::Connected;
+use klamm_client::lag::{Cluster, Committed, Observation, PollResult, Poller};
 use klamm_net::client::Connector;
+use klamm_net::client::admin::Admin;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::time::{Instant, Timestamp};
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
@@ -14,6 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tracing::{info, warn};
 
+/// How long a broker may take to answer. The others wait for it.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// How long a first look at the groups waits for what is read of the log of commits.
 const COMMITS_WAIT: Duration = Duration::from_secs(20);
 /// After so long what coordinators tell is taken as committed, though that log has not been read to
@@ -46,6 +49,7 @@ pub(super) struct Seen {
 pub struct Watcher {
     name: String,
     monitor: Arc<Monitor>,
+    admin: Admin,
     poller: Poller,
     /// None while the cluster has no log of commits.
     commits: Option<Commits>,
@@ -96,10 +100,10 @@ pub(super) fn monitor_with(
     let watcher = |(name, watched): (&String, &Watched)| Watcher {
         name: name.clone(),
         monitor: monitor.clone(),
-        poller: Poller::new(
-            watched,
-            monitor.details.connectors.get(name).cloned().unwrap_or_default(),
-        ),
+        admin: Admin::new(watched.servers.clone())
+            .with_connector(monitor.details.connectors.get(name).cloned().unwrap_or_default())
+            .within(ANSWER_MAX),
+        poller: Poller::default(),
         commits: None,
         reads_until: None,
     };
@@ -178,16 +182,25 @@ impl Watcher {
     /// Looks once. Ends come first: what is committed meanwhile is then ahead of them, which is no
     /// lag.
     pub async fn look(&mut self) {
-        let topics =
-            reading(&mut self.commits, &self.monitor, &self.name, self.poller.look_at_topics())
-                .await;
+        let topics = reading(
+            &mut self.commits,
+            &self.monitor,
+            &self.name,
+            self.poller.look_at_topics(&mut Connected(&mut self.admin)),
+        )
+        .await;
         self.record_poll(&topics);
         if self.commits.is_none() {
             self.find_commits(&topics.look).await;
         }
-        let mut groups =
-            reading(&mut self.commits, &self.monitor, &self.name, self.poller.look_at_groups())
-                .await;
+        let watched = &self.monitor.config.clusters[&self.name].groups;
+        let mut groups = reading(
+            &mut self.commits,
+            &self.monitor,
+            &self.name,
+            self.poller.look_at_groups(&mut Connected(&mut self.admin), |group| watched.has(group)),
+        )
+        .await;
         if self.reads_until.is_some_and(|until| self.monitor.clock.at() < until)
             && !self.has_read_all()
         {
@@ -244,9 +257,7 @@ impl Watcher {
 
     fn record_poll(&self, result: &PollResult) {
         let mut seen = self.monitor.seen(&self.name).expect("it is watched");
-        seen.cluster.observe(self.monitor.now(), &result.look);
-        result.log_ends.iter().for_each(|(part, end)| seen.cluster.record_log_end(part, *end));
-        result.starts.iter().for_each(|(part, start)| seen.cluster.record_start(part, *start));
+        result.record(&mut seen.cluster, self.monitor.now());
     }
 
     /// A look is over; `failed` is empty if nothing did.

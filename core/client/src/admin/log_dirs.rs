@@ -1,9 +1,7 @@
 //! What the brokers report about their log directories: the sizes and tiers of replicas, and
 //! whether they are cordoned.
 
-use super::ask::{accept, address};
-use anyhow::Result;
-use klamm_net::client::admin::Admin;
+use super::{Console, accept, address, call};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
@@ -14,23 +12,25 @@ use klamm_protocol::wire::api::metadata::{
     MetadataResponse, MetadataResponseBroker, MetadataResponseTopic,
 };
 
+/// The reports of some brokers.
 #[derive(Debug, Default)]
-pub(super) struct LogDirs {
+pub struct LogDirs {
     /// The bytes of the largest replica of each partition.
-    pub(super) sizes: SortedMap<TopicPartition, u64>,
+    pub sizes: SortedMap<TopicPartition, u64>,
     /// Of each replica of a tiered partition.
-    pub(super) tiers: SortedMap<(TopicPartition, BrokerId), KlammTiers>,
-    pub(super) cordoned: SortedSet<BrokerId>,
+    pub tiers: SortedMap<(TopicPartition, BrokerId), KlammTiers>,
+    /// The brokers whose online log directories are all cordoned.
+    pub cordoned: SortedSet<BrokerId>,
 }
 
 impl LogDirs {
     /// Adds what one broker has of the topics in `metadata`.
-    pub(super) async fn add(
+    pub async fn add<B: Console>(
         &mut self,
-        admin: &mut Admin,
+        brokers: &mut B,
         metadata: &MetadataResponse,
         broker: &MetadataResponseBroker,
-    ) -> Result<()> {
+    ) -> Result<(), B::Error> {
         let topic = |topic: &MetadataResponseTopic| DescribableLogDirTopic {
             topic: topic.name.clone().unwrap_or_default(),
             partitions: topic
@@ -46,8 +46,8 @@ impl LogDirs {
             ),
             ..Default::default()
         };
-        let response = admin.call_at(&address(broker), request, 5).await?;
-        accept(
+        let response = call(brokers, Some(&address(broker)), request, 5).await?;
+        accept::<B>(
             &format!("cannot describe the log directories of broker {}", broker.node_id),
             response.error_code,
             None,

@@ -53,7 +53,7 @@ pub fn consumer<T: Clone>(
 }
 
 /// One of the members of a share group to which each partition is assigned.
-pub(crate) fn share<T>(
+pub(super) fn share<T>(
     group: &share_group_describe::DescribedGroup,
     owner: impl Fn(&share_group_describe::Member) -> T,
 ) -> BTreeMap<TopicPartition, T> {
@@ -73,7 +73,7 @@ pub(crate) fn share<T>(
 
 /// The owners in a streams group: an active task reads its partition of each input of its
 /// subtopology. An input may have no such partition.
-pub(crate) fn streams<T>(
+pub fn streams<T>(
     group: &streams_group_describe::DescribedGroup,
     owner: impl Fn(&streams_group_describe::Member) -> T,
 ) -> BTreeMap<TopicPartition, T> {

@@ -1,11 +1,9 @@
 //! Asks a coordinator for the owners of partitions, with the API of each group's type, and for the
 //! start offsets of share groups.
 
-use super::look::{Offsets, committed};
-use super::owners;
-use anyhow::Result;
-use klamm_client::lag::Owner;
-use klamm_net::client::admin::Admin;
+use super::{Offsets, committed};
+use crate::admin::{Brokers, call};
+use crate::lag::{Owner, owners};
 use klamm_protocol::address::Address;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::consumer_group_describe::ConsumerGroupDescribeRequest;
@@ -20,12 +18,12 @@ use std::collections::BTreeMap;
 
 /// The owners in groups of the type `kind`, in lower case.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other responses are unexpected")]
-pub(super) async fn owners(
-    admin: &mut Admin,
+pub(super) async fn owners<B: Brokers>(
+    brokers: &mut B,
     at: &Address,
     kind: &str,
     group_ids: Vec<String>,
-) -> Result<Vec<(String, BTreeMap<TopicPartition, Owner>)>> {
+) -> Result<Vec<(String, BTreeMap<TopicPartition, Owner>)>, B::Error> {
     let (request, version): (Request, _) = match kind {
         "consumer" => (
             ConsumerGroupDescribeRequest { group_ids, include_authorized_operations: false }.into(),
@@ -59,7 +57,7 @@ pub(super) async fn owners(
                 .collect()
         }};
     }
-    Ok(match admin.send_to(at, request, version).await? {
+    Ok(match brokers.send(Some(at), request, version).await? {
         Response::DescribeGroups(response) => each!(response, owners::classic),
         Response::ConsumerGroupDescribe(response) => each!(response, owners::consumer),
         Response::ShareGroupDescribe(response) => each!(response, owners::share),
@@ -70,11 +68,11 @@ pub(super) async fn owners(
 
 /// A share group's start offset takes the place of a committed offset: the delivery of every record
 /// below it is complete.
-pub(super) async fn start_offsets(
-    admin: &mut Admin,
+pub(super) async fn start_offsets<B: Brokers>(
+    brokers: &mut B,
     at: &Address,
     groups: &[String],
-) -> Result<Vec<(String, Offsets)>> {
+) -> Result<Vec<(String, Offsets)>, B::Error> {
     let groups = groups
         .iter()
         .map(|group| DescribeShareGroupOffsetsRequestGroup {
@@ -82,9 +80,13 @@ pub(super) async fn start_offsets(
             topics: None,
         })
         .collect();
-    let response = admin
-        .call_at(at, DescribeShareGroupOffsetsRequest { groups, ..Default::default() }, 0)
-        .await?;
+    let response = call(
+        brokers,
+        Some(at),
+        DescribeShareGroupOffsetsRequest { groups, ..Default::default() },
+        0,
+    )
+    .await?;
     let found = response.groups.iter().filter_map(|group| {
         let partitions = group
             .topics

@@ -4,13 +4,15 @@ mod sizes;
 
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::BrokerId;
+use klamm_protocol::mutant;
 use std::cmp::Reverse;
 
 /// The brokers that may hold replicas, with their racks.
-pub(super) type Racks = SortedMap<BrokerId, Option<String>>;
+pub type Racks = SortedMap<BrokerId, Option<String>>;
 
+/// An assignment of replicas to brokers.
 #[derive(Debug)]
-pub(super) struct Plan<'a> {
+pub struct Plan<'a> {
     racks: &'a Racks,
     /// The replicas of each partition, the preferred leader first. Earlier partitions are moved
     /// first.
@@ -22,7 +24,8 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     /// Replaces the replicas on other brokers than `racks`, and adds or removes replicas to reach
     /// each partition's wanted number. There must be that many brokers.
-    pub(super) fn new(racks: &'a Racks, partitions: Vec<(Vec<BrokerId>, usize)>) -> Self {
+    #[must_use]
+    pub fn new(racks: &'a Racks, partitions: Vec<(Vec<BrokerId>, usize)>) -> Self {
         let count = |id| partitions.iter().filter(|(replicas, _)| replicas.contains(id)).count();
         let mut plan = Self {
             racks,
@@ -31,6 +34,7 @@ impl<'a> Plan<'a> {
         };
         for (mut replicas, wanted) in partitions {
             replicas.retain(|id| racks.contains_key(id));
+            mutant!(DrainLowersReplication, let wanted = wanted.min(replicas.len().max(1)));
             while replicas.len() > wanted {
                 let slots = 0..replicas.len();
                 let worst = slots.max_by_key(|slot| {
@@ -71,7 +75,9 @@ impl<'a> Plan<'a> {
         self.balance_leaders();
     }
 
-    pub(super) fn into_assignments(self) -> Vec<Vec<BrokerId>> {
+    /// The replicas of each partition, in the order in which they were given.
+    #[must_use]
+    pub fn into_assignments(self) -> Vec<Vec<BrokerId>> {
         self.assignments
     }
 

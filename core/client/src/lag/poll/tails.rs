@@ -5,11 +5,13 @@
 //! log end offset. Records of an open transaction count as records. If a partition cannot be
 //! fetched, its records end at its log end offset.
 
-use klamm_net::client::admin::Admin;
+use super::DENIED_PAUSE;
+use crate::admin::Brokers;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
+use klamm_protocol::time::Instant;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use klamm_protocol::wire::batch::Batch;
@@ -33,7 +35,7 @@ const FETCH_VERSION: i16 = 12;
 pub(super) struct Tails {
     tails: SortedMap<TopicPartition, Tail>,
     /// The topics that could not be read for lack of an ACL, and when to try again.
-    denied: SortedMap<String, tokio::time::Instant>,
+    denied: SortedMap<String, Instant>,
 }
 
 #[derive(Debug)]
@@ -49,7 +51,7 @@ impl Tails {
     /// Returns the offset after the last record of each partition, given their log end offsets.
     pub(super) async fn record_ends(
         &mut self,
-        admin: &mut Admin,
+        brokers: &mut impl Brokers,
         leader: &Address,
         log_ends: &[(TopicPartition, Offset)],
     ) -> Vec<(TopicPartition, Offset)> {
@@ -65,7 +67,7 @@ impl Tails {
             }
         }
         for _ in 0..FETCHES_MAX {
-            if !self.step(admin, leader, log_ends).await {
+            if !self.step(brokers, leader, log_ends).await {
                 break;
             }
         }
@@ -80,11 +82,11 @@ impl Tails {
     /// Fetches the batch before each incomplete tail. Returns whether any tail changed.
     async fn step(
         &mut self,
-        admin: &mut Admin,
+        brokers: &mut impl Brokers,
         leader: &Address,
         log_ends: &[(TopicPartition, Offset)],
     ) -> bool {
-        let now = tokio::time::Instant::now();
+        let now = brokers.now();
         self.denied.retain(|_, until| now < *until);
         let readable = log_ends.iter().filter(|(part, _)| !self.denied.contains_key(&*part.topic));
         let incomplete: Vec<_> = readable
@@ -106,7 +108,7 @@ impl Tails {
             ..FetchRequest::default()
         };
         let Ok(Response::Fetch(response)) =
-            admin.send_to(leader, Request::Fetch(request), FETCH_VERSION).await
+            brokers.send(Some(leader), Request::Fetch(request), FETCH_VERSION).await
         else {
             return false;
         };
@@ -122,7 +124,7 @@ impl Tails {
                 continue;
             };
             if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED {
-                self.denied.insert(topic.clone(), now + super::commits::DENIED_PAUSE);
+                self.denied.insert(topic.clone(), now.after(DENIED_PAUSE));
             }
             let bytes =
                 data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
