@@ -24,7 +24,7 @@ pub(super) struct Logs {
 }
 
 pub(super) fn is_compacted(topic: &str) -> bool {
-    topic.ends_with(compacted::TOPIC) || topic == KEYED
+    topic.ends_with(compacted::TOPIC) || topic == KEYED || topic.starts_with("__")
 }
 
 /// One partition's batches, each with the moment of its commit.
