@@ -5,13 +5,13 @@ use super::{Console, accept, call, undated};
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::{guard, probe};
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchRequest;
+use klamm_protocol::{guard, probe};
 
 /// Where the new offsets come from.
 #[derive(Clone, Debug)]

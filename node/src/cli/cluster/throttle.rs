@@ -14,7 +14,6 @@ use klamm_client::admin::reassign::Copies;
 use klamm_config::Source;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::address::Address;
-use klamm_protocol::id::BrokerId;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::api::incremental_alter_configs::AlterableConfig;
 use std::collections::{BTreeMap, BTreeSet};

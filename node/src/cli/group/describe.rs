@@ -3,7 +3,7 @@
 use super::lag::{self, Progress};
 use super::share::{self, ShareGroup};
 use crate::brokers::Connected;
-use crate::cli::ask::{accept, briefly, reach, refusal};
+use crate::cli::ask::{briefly, reach, refusal};
 use crate::cli::offsets::Offsets;
 use crate::cli::output::{Output, Table, outln, printable};
 use anyhow::{Context as _, Result};

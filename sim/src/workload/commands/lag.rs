@@ -8,13 +8,14 @@ use crate::workload::script::{Outcome, Script, require};
 use klamm_client::admin::reset;
 use klamm_client::lag::notify::{Notifier, Rules};
 use klamm_client::lag::{Cluster, Committed, PartitionReport, Poller, Settings, Status};
+use klamm_protocol::Response;
 use klamm_protocol::id::Offset;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
+use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Records;
-use klamm_protocol::Response;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -55,6 +56,7 @@ pub(super) async fn run(session: &mut Session, _: &Plan, rng: &mut Rng) -> Outco
         session.begin(usize::MAX);
         let topics = poller.look_at_topics(session).await;
         topics.record(&mut cluster, session.script.wall());
+        check_tails(session, &topics.look.ends)?;
         observed.add_ends(session);
         let mut ends = session.listed(-1);
         ends.retain(|part, _| key_of(part).is_some());
@@ -92,6 +94,36 @@ async fn read_commits(session: &Session, index: i32, next: &mut Offset) -> Optio
     let plain = batches.iter().filter(|batch| !batch.header().is_transactional());
     let records = plain.filter_map(|batch| Records::of(batch, usize::MAX).ok()).flatten();
     Some(records.flatten().filter_map(Committed::decode).collect())
+}
+
+/// Lag counts up to `ends`, which must be after all records and before trailing markers and aborted
+/// records, as far as the monitor has fetched them.
+fn check_tails(session: &Session, ends: &Offsets) -> Outcome {
+    let log_ends = session.listed(-1);
+    for (.., response) in &session.exchanges {
+        let Response::Fetch(fetch) = response else { continue };
+        let all = fetch.responses.iter().flat_map(|t| t.partitions.iter().map(move |it| (t, it)));
+        for (topic, data) in all {
+            let bytes = data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default();
+            let Ok(batch) = Batch::first(&bytes) else { continue };
+            let part = TopicPartition::new(&*topic.topic, data.partition_index.0);
+            let (header, end) = (batch.header(), ends[&part]);
+            let is_aborted = data.aborted_transactions.iter().flatten().any(|it| {
+                it.producer_id == header.producer_id && it.first_offset <= header.base_offset
+            });
+            let is_wrong = if header.is_control() || (header.is_transactional() && is_aborted) {
+                (header.base_offset..header.next_offset()).contains(&end.plus(-1))
+            } else {
+                (end..log_ends[&part]).contains(&header.base_offset)
+            };
+            if is_wrong {
+                return Err(format!(
+                    "lag monitor: a wrong end of records [{part} {end}: {header:?}]"
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl Observed {

@@ -66,6 +66,7 @@ impl Responses {
         let [refuses_listings, refuses_marker, ignores_condition] =
             [(); 3].map(|()| is_refused && self.rng.random_ratio(1, 3));
         let (is_verified, has_listed) = (Cell::new(false), Cell::new(false));
+        #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests fail")]
         let respond = |request: RemoteOp| match &request {
             _ if request == *op => {
                 let is_exclusive = matches!(op, RemoteOp::Put { is_exclusive: true, .. });
