@@ -38,13 +38,14 @@ pub(super) fn before_start(
     let mut machine = Machine::copy_of(plan, node, disks, rng.random());
     // Other faults and the operator's remedies for them depend on the original files.
     let is_used = plan.durability == Durability::Fsync
-        && !plan.loses_a_copy()
+        && !disks.iter().any(|it| it.has_corrupt_file() || it.is_rotten() || it.is_faulty());
+    let may_lose_replica = !plan.loses_a_copy()
         && !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Rot { .. }))
-        && !disks.iter().any(|disk| disk.has_corrupt_file() || disk.is_faulty());
+        && !oracle.has_unreported_loss(node);
     let was_stopped = disks.iter().all(|disk| disk.content(CLEAN_FILE).is_some());
     Some(match rng.random_range(0..8) {
         0 => ("wrong-format", format::make_mistakes(&mut machine).map(|()| true)),
-        1..=3 if is_used && was_stopped => {
+        2 | 3 if is_used && was_stopped => {
             let verdict = takeover::downgrade(&mut machine);
             if verdict == Ok(true) {
                 machine.install(disks);
@@ -52,7 +53,7 @@ pub(super) fn before_start(
             ("downgrade", verdict)
         }
         1 | 2 => ("takeover", takeover::round_trip(&mut machine)),
-        4 | 5 if is_used && !oracle.has_unreported_loss(node) => {
+        3..=6 if is_used && may_lose_replica && plan.nodes > 1 => {
             ("repair-replica", repair_replica(&mut machine, (node, disks), oracle))
         }
         _ => {

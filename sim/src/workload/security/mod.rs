@@ -1,7 +1,7 @@
 //! The security workload: an administrator changes ACLs, SCRAM credentials and quotas, while users
 //! log in and try operations.
 //!
-//! `check::access` compares each decision with the metadata log. The users check what a client can
+//! `check::rules::access` compares each decision with the metadata log. The users check what a client can
 //! see by itself.
 
 mod admin;
