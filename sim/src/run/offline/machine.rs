@@ -23,7 +23,7 @@ const INTERRUPTIONS_MAX: u32 = 3;
 enum Supply {
     Steady,
     /// It fails at one in so many writes and syncs.
-    Failing(Rng, u32),
+    Failing(Box<Rng>, u32),
     Failed,
 }
 
@@ -136,7 +136,7 @@ impl Machine {
             if interruptions < INTERRUPTIONS_MAX {
                 let odds = [4, 12, 40][self.rng.random_range(0..3)];
                 let rng = rng::stream(self.rng.random(), "power");
-                *self.power.supply() = Supply::Failing(rng, odds);
+                *self.power.supply() = Supply::Failing(Box::new(rng), odds);
             }
             let done = self.poll(command(&named(&self.disks)));
             *self.power.supply() = Supply::Steady;

@@ -31,7 +31,7 @@ fn load(machine: &Machine, disk: &Disk, root: &Path, folder: &str) {
 /// A machine with the first node of a fixture.
 fn machine_of(archive: &Path, seed: u64) -> Machine {
     let temp = tempfile::tempdir().unwrap();
-    let tar = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&temp.path()).status();
+    let tar = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(temp.path()).status();
     assert!(tar.unwrap().success());
     let mut roots = ["data", "node-1"].map(|name| temp.path().join(name)).into_iter();
     let plan = Plan { offline_commands: 100, ..Plan::plain(seed, 1) };
