@@ -185,6 +185,8 @@ impl Directory {
         let checkpointed = self.checkpointed(START_OFFSETS_FILE, folder).await?;
         let bound = self.bounds.get(folder).unwrap_or(Bound::up_to(Uuid::ZERO, point));
         let synced = bound.end.max(point);
+        // From here on, the log ends at a torn write, as in recovery. It must not pass for a gap.
+        let unsynced = if self.bounds.may_be_lost(folder) { Offset(i64::MAX) } else { synced };
         let start = bound.start.min(first.unwrap_or(checkpointed));
         let compacted = read_compacted(&self.fs, folder).await;
         let has_gaps = !matches!(compacted, Ok(None));
@@ -208,6 +210,9 @@ impl Directory {
                 .iter()
                 .take_while(|(_, it)| it.header().base_offset < offsets.end || following.is_none());
             for (skipped, batch) in in_segment {
+                if *skipped != Skipped::Nothing && damage.offsets.end >= unsynced {
+                    break;
+                }
                 damage.on_batch(batch.header(), *skipped, has_gaps, synced);
                 epoch = batch.header().leader_epoch;
             }
@@ -228,13 +233,21 @@ impl Directory {
                     if has_its_size { tail } else { Skipped::Unknown },
                 );
             }
-            damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
+            let is_torn = following.is_some_and(|next| {
+                (unsynced..next).contains(&damage.offsets.end) && !is_cleaned(next)
+            });
+            if !is_torn {
+                damage.offsets.end = damage.offsets.end.max(following.unwrap_or(*base));
+            }
             if (!is_whole && damage.lost.len() > lost_before) || !restored.is_empty() {
                 damage.segments.push((offsets, epoch_before));
             } else {
                 intact_segments.push((offsets, epoch_before));
             }
             damage.restored.extend(restored);
+            if is_torn {
+                break;
+            }
         }
         damage.skip_to(bound.end, Skipped::Unknown);
         damage.epochs_after.resize(damage.lost.len(), bound.epoch);
@@ -349,6 +362,7 @@ impl Directory {
                 .batches
                 .iter()
                 .map(|(_, batch)| batch)
+                .filter(|batch| batch.header().base_offset < end)
                 .filter(|batch| !dropped.contains(&batch.header().base_offset));
             // A copy, so that the log has the segment at every step.
             let original =

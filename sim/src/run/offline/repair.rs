@@ -84,7 +84,7 @@ pub(super) fn repair(
     problems.extend(left);
     // Without a copy, the command rightly refuses a metadata log that another voter has, or of
     // which nothing is left.
-    let is_refusal = |it: &String| it.contains("from another controller") || it.contains("backup");
+    let is_refusal = |it: &String| it.contains("with --from") || it.contains("from a backup");
     if !has_copy && problems.iter().any(is_refusal) {
         problems.retain(|it| !it.contains(METADATA_FOLDER));
     }
