@@ -11,7 +11,7 @@ mod replaced;
 use super::format::bound::{Bound, CleanedSize};
 use super::format::bounds::Bounds;
 use super::format::checksum::{Checksums, Verdict};
-use super::format::deletion::prepare_aside;
+use super::format::deletion::{aside_path, remove_indexes};
 use super::format::inventory::Inventory;
 use super::format::io::{read_at_most, read_text, remove_if_there, sync_dir, sync_file};
 use super::format::mark::take_mark;
@@ -46,6 +46,9 @@ use std::sync::Mutex;
 
 /// A position in an offset index has 32 bits.
 const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
+
+/// The position of the magic byte in a batch.
+const MAGIC_AT: u64 = 16;
 
 /// A locked log directory.
 pub struct Directory {
@@ -357,6 +360,9 @@ impl Directory {
         let mut kept = Vec::new();
         for (offsets, epoch) in &damage.segments {
             let mut segment = self.salvage(folder, offsets.clone(), *epoch).await?;
+            kept.push(self.keep_original(folder, offsets.start).await?);
+            self.invalidate_misplaced(folder, offsets.start, &segment).await?;
+            remove_indexes(fs, folder, offsets.start).await?;
             damage.found.fill(offsets.start, &mut segment);
             let batches = segment
                 .batches
@@ -364,17 +370,6 @@ impl Directory {
                 .map(|(_, batch)| batch)
                 .filter(|batch| batch.header().base_offset < end)
                 .filter(|batch| !dropped.contains(&batch.header().base_offset));
-            // A copy, so that the log has the segment at every step.
-            let original =
-                read_at_most(fs, &Kind::Log.path(folder, offsets.start), SEGMENT_BYTES_MAX)
-                    .await?
-                    .unwrap_or_default();
-            let (copy, aside) = (
-                self.stage(folder, &[original]).await?,
-                prepare_aside(fs, folder, offsets.start).await?,
-            );
-            fs.rename(&copy, &aside).await?;
-            kept.push(aside);
             let new = self.stage(folder, &pieces_of(batches)).await?;
             fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
         }
@@ -393,6 +388,36 @@ impl Directory {
         self.bounds.update(folder, |bound| bound.cleaned = CleanedSize::default()).await?;
         self.bounds.flush().await?;
         Ok(kept)
+    }
+
+    /// Copies a segment, so that the log has it at every step. Returns the path of the copy.
+    async fn keep_original(&self, folder: &str, base: Offset) -> io::Result<String> {
+        let path = Kind::Log.path(folder, base);
+        let original = read_at_most(&self.fs, &path, SEGMENT_BYTES_MAX).await?;
+        let copy = self.stage(folder, &[original.unwrap_or_default()]).await?;
+        let aside = aside_path(&self.fs, folder, base).await?;
+        self.fs.rename(&copy, &aside).await.map(|()| aside)
+    }
+
+    /// Overwrites the magic byte of each corrupt batch whose checksum is valid. Only the layout file
+    /// may show that its offset is wrong, and a repair can be interrupted after removing that.
+    async fn invalidate_misplaced(
+        &self,
+        folder: &str,
+        base: Offset,
+        segment: &Salvaged,
+    ) -> io::Result<()> {
+        let sizes = segment.batches.iter().map(|(_, batch)| u64::from(batch.header().bytes));
+        let mut position = 0;
+        for (hole, following) in segment.holes.iter().zip(sizes.chain([0])) {
+            if Batch::first(hole).is_ok() {
+                let file = self.fs.open(&Kind::Log.path(folder, base), Open::Existing).await?;
+                file.write_at(position + MAGIC_AT, &[Bytes::from_static(&[0xff])]).await?;
+                sync_file(&file).await?;
+            }
+            position += hole.len() as u64 + following;
+        }
+        Ok(())
     }
 
     async fn salvage(

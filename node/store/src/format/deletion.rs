@@ -45,12 +45,13 @@ pub(crate) async fn unlink(fs: &AnyFs, folder: &str, bases: &[Offset]) -> io::Re
 /// Renames a segment to an unused name that ends in [`CORRUPT`], removes its indexes, and returns
 /// the new path.
 pub(crate) async fn set_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
-    let aside = prepare_aside(fs, folder, base).await?;
+    let aside = aside_path(fs, folder, base).await?;
+    remove_indexes(fs, folder, base).await?;
     fs.rename(&Kind::Log.path(folder, base), &aside).await.map(|()| aside)
 }
 
-/// The same without the rename.
-pub(crate) async fn prepare_aside(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
+/// An unused path for a corrupt segment.
+pub(crate) async fn aside_path(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<String> {
     let taken: BTreeSet<String> = fs
         .list(folder)
         .await?
@@ -58,14 +59,16 @@ pub(crate) async fn prepare_aside(fs: &AnyFs, folder: &str, base: Offset) -> io:
         .map(|entry| format!("{folder}/{}", entry.name))
         .collect();
     let segment = Kind::Log.path(folder, base);
-    let aside = (1_u32..)
-        .map(|n| format!("{segment}.{n}{CORRUPT}"))
-        .find(|path| !taken.contains(path))
-        .expect("some number is free");
+    let mut paths = (1_u32..).map(|n| format!("{segment}.{n}{CORRUPT}"));
+    Ok(paths.find(|path| !taken.contains(path)).expect("some number is free"))
+}
+
+/// Removes the files that refer to positions in a segment.
+pub(crate) async fn remove_indexes(fs: &AnyFs, folder: &str, base: Offset) -> io::Result<()> {
     for kind in [Kind::Offsets, Kind::Times, Kind::Layout] {
         remove_if_there(fs, &kind.path(folder, base)).await?;
     }
-    Ok(aside)
+    Ok(())
 }
 
 /// A name under which the folder can be set aside.

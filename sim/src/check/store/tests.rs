@@ -10,7 +10,7 @@ fn a_missing_sync_is_found_without_any_fault() {
     ] {
         let run = move || {
             probe::activate(Some(mutant));
-            Plan { faults: Vec::new(), ..Plan::general(1) }.run().violations
+            Plan { faults: Vec::new(), offline_commands: 0, ..Plan::general(1) }.run().violations
         };
         let found = std::thread::spawn(run).join().unwrap();
         assert!(

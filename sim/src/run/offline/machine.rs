@@ -141,7 +141,7 @@ impl Machine {
             let done = self.poll(command(&named(&self.disks)));
             *self.power.supply() = Supply::Steady;
             // Otherwise only the command was killed.
-            let power = done.is_some() || self.rng.random_ratio(3, 4);
+            let power = !self.is_reliable && (done.is_some() || self.rng.random_ratio(3, 4));
             self.disks = self.disks.iter().map(|disk| disk.crash(power)).collect();
             if let Some(done) = done {
                 return Ok(done);

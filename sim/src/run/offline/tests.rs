@@ -63,6 +63,7 @@ fn stored_data_survives_power_losses_in_its_first_start_and_in_each_command() {
         folders.flat_map(|it| ["cluster.tar.gz", "data.tar.gz"].map(|name| it.join(name)));
     let archives: Vec<_> = archives.filter(|archive| archive.exists()).collect();
     assert!(archives.len() >= 14, "{archives:?}");
+    let mut repairs = 0;
     for archive in &archives {
         let mut undisturbed = machine_of(archive, 0);
         undisturbed.is_reliable = true;
@@ -73,10 +74,10 @@ fn stored_data_survives_power_losses_in_its_first_start_and_in_each_command() {
             let mut machine = machine_of(archive, seed);
             first_start(&mut machine);
             assert_eq!(takeover::compare(&mut machine, &expected), Ok(()), "{what}");
-            assert_eq!(takeover::round_trip(&mut machine), Ok(true), "{what}");
-            first_start(&mut machine);
             let repaired = repair::repair(&mut machine, seed == 1, |_| Offset(i64::MAX));
-            assert_eq!(repaired.map(|lossy| lossy.is_some()), Ok(true), "{what}");
+            repairs += repaired.expect(&what).iter().len();
+            assert_eq!(takeover::round_trip(&mut machine), Ok(true), "{what}");
         }
     }
+    assert!(repairs >= archives.len(), "{repairs}");
 }

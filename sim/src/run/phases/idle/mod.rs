@@ -93,7 +93,9 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
-        if rng::stream(self.plan.seed, "cancelled move").random_ratio(1, 4) {
+        // It restarts the node that must lead the silent follower's partition.
+        if rng::stream(self.plan.seed, "cancelled move").random_ratio(1, 4) && self.silent.is_none()
+        {
             self.run_cancelled_move().await?;
         }
 
