@@ -10,6 +10,7 @@ use crate::model::reference::PendingRequest;
 use crate::plan::Plan;
 use crate::world::disk::Disk;
 use klamm_core::broker::{Effect, Input, RecoveredNode, View};
+use klamm_log::log::repair::marker_path;
 use klamm_log::partition::Partition;
 use klamm_log::store::{Outcome, StoreOp};
 use klamm_protocol::id::{LogId, Ticket};
@@ -249,12 +250,13 @@ impl Oracle {
     ) {
         let selected = view.partitions().filter(|it| only.is_none_or(|log| it.log == log));
         for partition in selected.filter(|it| it.config.cleanup.compact) {
-            if !self.may_lose_by(view.image(), partition.id) {
-                let folder = partition.folder();
-                let verdict = compacted::on_disk(&disks[usize::from(partition.dir.0)], &folder)
-                    .and_then(|it| {
-                        self.facts.compare_content(node, partition, &it, only.is_none())
-                    });
+            let (disk, folder) = (&disks[usize::from(partition.dir.0)], partition.folder());
+            // A repaired log keeps this marker until it leads or is re-replicated.
+            let is_repaired = disk.content(&marker_path(&folder)).is_some();
+            if !is_repaired && !self.may_lose_by(view.image(), partition.id) {
+                let verdict = compacted::on_disk(disk, &folder).and_then(|it| {
+                    self.facts.compare_content(node, partition, &it, only.is_none())
+                });
                 self.rules.report(node, verdict.map_err(|it| format!("{folder} on disk: {it}")));
             }
         }
