@@ -261,7 +261,10 @@ impl Directory {
         }
         let has_bad_batches =
             damage.lost.len() + damage.restored.len() + damage.wrong_epochs.len() > 0;
-        Ok((has_bad_batches || compacted.is_err() || damage.offsets.end < point).then_some(damage))
+        // An interrupted repair has shortened a segment, but not updated the bound yet.
+        let has_bad_files =
+            !is_cleaned_part_whole || compacted.is_err() || damage.offsets.end < point;
+        Ok((has_bad_batches || has_bad_files).then_some(damage))
     }
 
     /// A log's offset in a checkpoint file; zero if it has none.

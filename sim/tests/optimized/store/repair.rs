@@ -53,6 +53,14 @@ fn bytes_of(batch: usize) -> Range<usize> {
 /// Damages the first segment and repairs the log. Returns the offsets that are reported as lost,
 /// and the numbers of the batches that are gone.
 fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
+    repair_again(None, damage)
+}
+
+/// The same, after a first repair that a power loss has ended at so many disk operations.
+fn repair_again(
+    completions: Option<u64>,
+    damage: impl FnOnce(&mut Vec<u8>),
+) -> (Vec<(i64, i64)>, Vec<usize>) {
     let (slow, dir, log) = (Slow::new(1), DirId(0), LogId(0));
     let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
     let owner = Identity { cluster: "cluster".to_owned(), node: BrokerId(1) };
@@ -86,8 +94,16 @@ fn repair(damage: impl FnOnce(&mut Vec<u8>)) -> (Vec<(i64, i64)>, Vec<usize>) {
         &owner,
         Options::default(),
     )));
-    let disk = disk.crash(false);
+    let mut disk = disk.crash(false);
     disk.edit(SEGMENT, damage);
+    if let Some(completions) = completions {
+        let first = async {
+            let dir = Directory::lock(AnyFs::new(disk.clone())).await.unwrap();
+            dir.repair(&dir.check("t-0").await.unwrap().unwrap()).await.unwrap();
+        };
+        slow.run(first, completions);
+        disk = disk.crash(completions % 2 == 0);
+    }
     let lost = slow.block_on(async {
         let dir = Directory::lock(AnyFs::new(disk.clone())).await.expect("the node is down");
         let Some(damage) = dir.check("t-0").await.expect("readable") else { return Vec::new() };
@@ -166,5 +182,13 @@ fn a_batch_that_has_moved_within_a_gap_is_corrupt() {
 fn a_corrupt_leader_epoch_is_corrected() {
     for (batch, at, bit) in [(0, 15, 1), (4, 15, 2), (10, 15, 2), (10, 12, 64)] {
         assert_eq!(repair(|bytes| bytes[bytes_of(batch).start + at] ^= bit), (vec![], vec![]));
+    }
+}
+
+#[test]
+fn an_interrupted_repair_is_completed_by_the_next() {
+    for completions in 0..300 {
+        let (_, gone) = repair_again(Some(completions), |bytes| bytes[bytes_of(4).start + 7] ^= 1);
+        assert_eq!(gone, [4], "after {completions} operations");
     }
 }
