@@ -213,7 +213,11 @@ pub async fn format_with_ids(
             if is_metadata { (plan.metadata_id, plan.checkpoint.clone()) } else { (None, None) };
         match meta(path, fs).await? {
             None => todo.push((path, fs, id.unwrap_or_else(|| new_id(index)), checkpoint)),
-            Some(meta) => require_skippable(plan, path, &meta, id)?,
+            Some(meta) => {
+                require_skippable(plan, path, &meta, id)?;
+                // An earlier format may have been killed before its last sync.
+                fs.sync_dir("").await.with_context(|| format!("cannot sync {}", path.display()))?;
+            }
         }
     }
     for (path, fs, ..) in &todo {
