@@ -261,7 +261,6 @@ impl Directory {
         }
         let has_bad_batches =
             damage.lost.len() + damage.restored.len() + damage.wrong_epochs.len() > 0;
-        // An interrupted repair has shortened a segment, but not updated the bound yet.
         let has_bad_files =
             !is_cleaned_part_whole || compacted.is_err() || damage.offsets.end < point;
         Ok((has_bad_batches || has_bad_files).then_some(damage))
@@ -373,8 +372,7 @@ impl Directory {
                 .map(|(_, batch)| batch)
                 .filter(|batch| batch.header().base_offset < end)
                 .filter(|batch| !dropped.contains(&batch.header().base_offset));
-            let new = self.stage(folder, &pieces_of(batches)).await?;
-            fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
+            self.replace_segment(folder, offsets.start, &pieces_of(batches)).await?;
         }
         if damage.lost.last().is_some_and(|lost| lost.end == end) {
             let last = end.plus(-1);
@@ -400,6 +398,27 @@ impl Directory {
         let copy = self.stage(folder, &[original.unwrap_or_default()]).await?;
         let aside = aside_path(&self.fs, folder, base).await?;
         self.fs.rename(&copy, &aside).await.map(|()| aside)
+    }
+
+    /// The recorded size of the compacted segments shrinks first. Otherwise a repair that is
+    /// repeated after a crash would take each gap at the end of a segment for a loss.
+    async fn replace_segment(
+        &self,
+        folder: &str,
+        base: Offset,
+        pieces: &[Bytes],
+    ) -> io::Result<()> {
+        let old = self.inventory(folder).await?.logs.get(&base).copied().unwrap_or_default();
+        let removed = old.saturating_sub(pieces.iter().map(|piece| piece.len() as u64).sum());
+        let new = self.stage(folder, pieces).await?;
+        let shrink = |Bound { cleaned, .. }: &mut Bound| {
+            if (cleaned.from..cleaned.until).contains(&base) {
+                cleaned.bytes = cleaned.bytes.saturating_sub(removed);
+            }
+        };
+        self.bounds.update(folder, shrink).await?;
+        self.bounds.flush().await?;
+        self.fs.rename(&new, &Kind::Log.path(folder, base)).await
     }
 
     /// Overwrites the magic byte of each corrupt batch whose checksum is valid. Only the layout file
