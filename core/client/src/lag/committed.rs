@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(
             Committed::decode(record((bytes::Bytes::from_static(b"\x7f\0"), None))),
             None,
-            "of a kind that nobody knows"
+            "an unknown record type"
         );
     }
 }
