@@ -352,8 +352,9 @@ impl Directory {
             )
             .await?;
         }
-        // Later producer snapshots know of transactions and markers that the log no longer has.
-        if let Some(changed) = changed.filter(|_| damage.interrupted.is_transactional) {
+        // Later producer snapshots list batches and markers that the log no longer has. A retry of
+        // such a batch would be acknowledged as a duplicate.
+        if let Some(changed) = changed {
             for at in self.inventory(folder).await?.snapshots.range(changed.plus(1)..) {
                 remove_if_there(fs, &format!("{folder}/{:020}.snapshot", at.0)).await?;
             }

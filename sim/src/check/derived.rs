@@ -8,7 +8,6 @@ use klamm_log::log::producers::{BatchMetadata, Producers};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::Offset;
-use klamm_protocol::id::ProducerId;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 
@@ -141,8 +140,6 @@ fn wrong_producers(producers: &Producers, at: Offset, log: &[BatchHeader]) -> Op
             let logged = log.iter().find(|logged| {
                 (logged.base_offset..logged.next_offset()).contains(&batch.last_offset)
             });
-            // A repair ends a gap with a batch that has neither records nor a producer.
-            let logged = logged.filter(|it| it.records > 0 || it.producer_id != ProducerId::NONE);
             logged.is_some_and(|logged| {
                 (
                     logged.producer_id,

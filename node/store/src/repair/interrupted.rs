@@ -16,14 +16,11 @@ pub(super) struct Interrupted {
     open: SortedMap<ProducerId, Vec<Range<Offset>>>,
     /// The batches of each transaction that was open at a loss.
     pub(super) transactions: Vec<(ProducerId, Vec<Range<Offset>>)>,
-    /// Whether the log has any transactions.
-    pub(super) is_transactional: bool,
 }
 
 impl Interrupted {
     /// The next intact batch.
     pub(super) fn on_batch(&mut self, header: &BatchHeader) {
-        self.is_transactional |= header.is_transactional();
         if header.is_control() {
             self.open.remove(&header.producer_id);
         } else if header.is_transactional() {
