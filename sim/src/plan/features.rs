@@ -23,6 +23,20 @@ impl KafkaKnobs {
     }
 }
 
+/// What happens on the idle cluster at the end of a run, where the cluster allows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct IdleKnobs {
+    /// Leadership moves under steady writes.
+    pub has_handovers: bool,
+    /// A reassignment is cancelled while its only original replica is down.
+    pub cancels_move: bool,
+    /// The scenarios of quotas, client metrics and single replicas run.
+    pub has_quotas: bool,
+    /// The last outage is that of a leader which no broker reaches.
+    pub has_unreachable_leader: bool,
+}
+
 impl Plan {
     pub(super) fn with_features(self) -> Self {
         let seed = self.seed;
@@ -52,6 +66,12 @@ impl Plan {
             offline_commands: *pick(&mut stream("offline commands"), &[0, 30, 80]),
             has_lag_monitor: !self.groups.is_empty() && stream("lag monitor").random_ratio(1, 3),
             aims_operators: stream("aimed operators").random_ratio(2, 3),
+            idle: IdleKnobs {
+                has_handovers: stream("handover").random_ratio(1, 2),
+                cancels_move: stream("cancelled move").random_ratio(1, 4),
+                has_quotas: stream("single replica and quotas").random_ratio(1, 3),
+                has_unreachable_leader: stream("unreachable leader").random_bool(0.5),
+            },
             ..self
         }
     }
@@ -70,6 +90,7 @@ impl Plan {
             offline_commands: 0,
             has_lag_monitor: false,
             aims_operators: false,
+            idle: IdleKnobs { cancels_move: false, ..plan.idle },
             ..plan
         }
     }

@@ -1,7 +1,7 @@
 //! Generates the plan of a seed.
 
 use super::compaction::{self, CompactionKnobs};
-use super::{DeadLetterKnobs, delays, mistakes};
+use super::{DeadLetterKnobs, IdleKnobs, delays, mistakes};
 use super::{Fault, LOAD, PARTITIONS, Plan, ProducerKnobs, SECOND, TopicKnobs, Traffic};
 use super::{clocks, fetchers, group, quorum, schedule, tiering, topics, triggered_crash};
 use super::{controllers_of, metadata, node_count, operator, pick, producer, refine, trim};
@@ -123,6 +123,7 @@ impl Plan {
             offline_commands: 0,
             has_lag_monitor: false,
             aims_operators: false,
+            idle: IdleKnobs::default(),
             properties: None,
             look_at: None,
             load: LOAD,

@@ -41,7 +41,7 @@ use std::time::Duration;
 pub use compaction::CompactionKnobs;
 pub(crate) use fault::DRIFT_MAX;
 pub use fault::{CorruptFile, Fault, FileKind};
-pub use features::KafkaKnobs;
+pub use features::{IdleKnobs, KafkaKnobs};
 pub use fetchers::FetcherKnobs;
 pub use group::{ConsumerKnobs, GroupKnobs};
 pub use mistakes::Mistake;
@@ -236,6 +236,9 @@ pub struct Plan {
     /// Whether operators act early when they can meet a transient state.
     #[serde(default)]
     pub aims_operators: bool,
+    /// The optional phases on the idle cluster.
+    #[serde(default)]
+    pub idle: IdleKnobs,
     /// The nodes' properties, in place of those that the other fields would give them.
     #[serde(skip)]
     pub properties: Option<Vec<(&'static str, String)>>,

@@ -29,6 +29,7 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.offline_commands = 0,
     |plan| plan.has_lag_monitor = false,
     |plan| plan.aims_operators = false,
+    |plan| plan.idle = super::IdleKnobs::default(),
     |plan| plan.security = None,
     |plan| plan.kafka = None,
     |plan| plan.has_small_limits = false,

@@ -66,8 +66,11 @@ impl<T: Tier> IdlePhases<'_, T> {
         // for. Kafka's brokers do not hand over.
         let can_hand_over = !self.plan.fetchers.is_some_and(FetcherKnobs::are_small)
             && !self.plan.has_kafka_without_extensions();
-        if rng::stream(self.plan.seed, "handover").random_ratio(1, 2) && can_hand_over {
+        if self.plan.idle.has_handovers && can_hand_over {
             self.run_handovers().await?;
+        }
+        if self.plan.idle.cancels_move {
+            self.run_cancelled_move().await?;
         }
 
         let outage = self.choose_outage().map(|outage| self.with_degraded_disk(outage));
@@ -93,11 +96,6 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
         self.run_sequence().await?;
         self.tier.oracle(Oracle::check_abandoned);
-        // It restarts the node that must lead the silent follower's partition.
-        if rng::stream(self.plan.seed, "cancelled move").random_ratio(1, 4) && self.silent.is_none()
-        {
-            self.run_cancelled_move().await?;
-        }
 
         for (id, actor) in canary::clients(self.plan, self.workload, canary::AT_THE_END) {
             self.add_client(id, actor);
@@ -121,7 +119,7 @@ impl<T: Tier> IdlePhases<'_, T> {
             }
         }
         self.run_scenarios(&chosen).await?;
-        if rng::stream(self.plan.seed, "single replica and quotas").random_ratio(1, 3) {
+        if self.plan.idle.has_quotas {
             self.run_scenarios(&[
                 (17, scenarios::SINGLE_REPLICA),
                 (18, scenarios::QUOTAS),
@@ -225,17 +223,14 @@ impl<T: Tier> IdlePhases<'_, T> {
         }
     }
 
-    /// In half of the runs that allow it, the leader of a canary's partition. Its followers must
+    /// In some runs that allow it, the leader of a canary's partition. Its followers must
     /// give up on it before it removes them.
     fn choose_unreachable(&mut self) -> Option<Outage> {
         let plan = self.plan;
         let is_possible = plan.controllers > 0
             && plan.lag_ms >= 30_000
             && !plan.absent.contains(&canary::AT_THE_END);
-        if !is_possible
-            || self.silent.is_some()
-            || !rng::stream(plan.seed, "unreachable leader").random_bool(0.5)
-        {
+        if !is_possible || self.silent.is_some() || !plan.idle.has_unreachable_leader {
             return None;
         }
         self.tier.oracle(|oracle| {
