@@ -363,7 +363,7 @@ impl Driver {
             self.broker.check();
             observer::notify(
                 self.broker.view(),
-                Activity::Settled { connections: self.conns.len() },
+                Activity::Settled { connections: self.conns.len(), appends: self.appending.len() },
             );
             self.broker.forget_touched();
         }

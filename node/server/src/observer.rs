@@ -16,6 +16,8 @@ pub enum Activity<'a> {
     Settled {
         /// The driver's entries for connections.
         connections: usize,
+        /// The appends for which it holds the memory of produce requests.
+        appends: usize,
     },
     /// The broker was created from what the store has recovered.
     Recovered(&'a RecoveredNode),

@@ -100,13 +100,18 @@ pub(super) fn tiering(seed: u64) -> Option<TieringKnobs> {
 }
 
 /// A bucket fills up only if records expire by time, so half of the runs that plan that get such a
-/// retention.
+/// retention. A third of the other tiered runs get one by size.
 pub(super) fn with_expiry(seed: u64, trim: Option<Trim>) -> Option<Trim> {
-    let fills_up = tiering(seed).is_some_and(|knobs| knobs.full_at.is_some());
-    if !fills_up || rng::stream(seed, "full bucket").random_bool(0.5) {
+    let Some(knobs) = tiering(seed) else { return trim };
+    let retention = if knobs.full_at.is_some() && !rng::stream(seed, "full bucket").random_bool(0.5)
+    {
+        Retention::Ms(12_000)
+    } else if rng::stream(seed, "remote retention by size").random_ratio(1, 3) {
+        Retention::Bytes(8_000)
+    } else {
         return trim;
-    }
-    Some(Trim { retention: Some(Retention::Ms(12_000)), every: trim.and_then(|trim| trim.every) })
+    };
+    Some(Trim { retention: Some(retention), every: trim.and_then(|trim| trim.every) })
 }
 
 impl TieringKnobs {

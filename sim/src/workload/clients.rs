@@ -629,3 +629,19 @@ pub(crate) fn some_client(plan: &Plan, rng: &mut Rng) -> ClientId {
     let all: Vec<u32> = producers.chain(readers).chain(members).chain(near).collect();
     ClientId(all[rng.random_range(0..all.len())])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_two_clients_have_the_same_id() {
+        for plan in (0..100).map(|seed| Plan::general(seed).on(0)) {
+            let at = Vec::from_iter(plan.brokers().map(node_address));
+            let (shared, side) = (SharedState::default(), SharedState::default());
+            let all = initial(&plan, &at, &shared, &side, &Decider::of_seed(plan.seed));
+            let ids = BTreeSet::from_iter(all.iter().map(|(id, _)| id.0));
+            assert_eq!(ids.len(), all.len(), "seed {}", plan.seed);
+        }
+    }
+}

@@ -1,12 +1,14 @@
-//! A log is compacted only where it is committed and sealed, and gets delete horizons only where
-//! all replicas have been compacted.
+//! A log is compacted only where it is committed, sealed and older than `min.compaction.lag.ms`.
+//! It gets delete horizons only where all replicas have been compacted.
 
 use crate::check::facts::node_of;
 use crate::check::rule::{Node, Rule};
+use klamm_log::partition::Partition;
 use klamm_log::store::StoreOp;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LogId, Offset, PartitionId, Ticket};
+use std::ops::Range;
 
 /// The offset up to which each node has cleaned each partition.
 #[derive(Debug, Default)]
@@ -14,8 +16,22 @@ pub(crate) struct Cleaning(SortedMap<(u32, PartitionId), Offset>);
 
 impl Rule for Cleaning {
     fn on_store_op(&mut self, node: Node<'_>, _: Ticket, op: &StoreOp) -> Verdict {
-        let &StoreOp::Clean { log, until, peers_cleaned, .. } = op else { return Ok(()) };
-        self.check(node, log, until, peers_cleaned)
+        let &StoreOp::Clean { log, dirty, until, peers_cleaned, .. } = op else { return Ok(()) };
+        self.check(node, log, until, peers_cleaned)?;
+        node.view.by_log(log).map_or(Ok(()), |partition| check_age(node, partition, dirty..until))
+    }
+}
+
+fn check_age(node: Node<'_>, partition: &Partition, dirty: Range<Offset>) -> Verdict {
+    let lag = partition.config.min_compaction_lag_ms;
+    let Some(replica) = node.replica(partition.id) else { return Ok(()) };
+    let newest = replica.content.batches(dirty).map(|it| it.header().max_timestamp).max();
+    match newest.map(|time| node.view.cluster_time().0.0.saturating_sub(time.0)) {
+        Some(age) if lag > 0 && age < lag => Err(format!(
+            "{}: compacted a record before `min.compaction.lag.ms` has passed [{age} of {lag} ms]",
+            partition.folder()
+        )),
+        Some(_) | None => Ok(()),
     }
 }
 

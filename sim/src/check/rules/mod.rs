@@ -48,6 +48,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod timeouts;
+mod unknown_proposals;
 mod voters;
 mod wrong_bucket;
 
@@ -144,6 +145,7 @@ rules! {
         copies: copies::Copies = INVARIANT,
         epochs: epochs::EpochCheckpoints = INVARIANT,
         shutdown_files: shutdown_files::ShutdownFiles = INVARIANT,
+        unknown_proposals: unknown_proposals::UnknownProposals = INVARIANT,
         refusals: refusals::Refusals = "refusals: ",
         wrong_bucket: wrong_bucket::WrongBucket = "bucket: ",
         // Each of its parts has its own prefix.

@@ -7,8 +7,9 @@ use crate::cluster::delays::{Delays, Sent};
 use crate::cluster::mesh::Swaps;
 use klamm_core::broker::io::Halt;
 use klamm_core::broker::{Effect, Input, View};
-use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::LogId;
+use klamm_log::store::StoreOp;
+use klamm_protocol::collections::{SortedMap, SortedSet};
+use klamm_protocol::id::{LogId, Ticket};
 use klamm_server::observer::{self, Activity};
 use klamm_store::CLEAN_FILE;
 use klamm_sys::clock::Clock;
@@ -36,6 +37,8 @@ struct Node {
     is_closing: bool,
     /// The driver's entries for connections.
     connections: usize,
+    /// The appends that the store has not completed.
+    appends: SortedSet<Ticket>,
     /// The log whose compaction has completed with the current input.
     compacted: Option<LogId>,
 }
@@ -86,6 +89,7 @@ pub(super) fn add_node(node: u32, host: Arc<Host>) {
         broker_epoch: None,
         is_closing: false,
         connections: 0,
+        appends: SortedSet::new(),
         compacted: None,
     };
     observed(|observed| observed.nodes.insert(node, known));
@@ -137,12 +141,14 @@ impl Observed {
         oracle.advance(self.clock.now().at.0);
         if std::mem::replace(&mut known.incarnation, incarnation) != incarnation {
             oracle.on_disk_opened(node, &known.host.disks()[0]);
+            known.appends.clear();
         }
         match step {
             Activity::Recovered(recovered) => {
                 oracle.on_recovered(node, &known.host.disks(), recovered)
             }
             Activity::Input(Input::Stored { ticket, outcome }) => {
+                known.appends.remove(ticket);
                 oracle.on_store_result(node, &known.host.disks(), *ticket, outcome);
                 oracle.on_store_completed(node, *ticket, outcome.is_ok());
                 let disks = known.host.disks();
@@ -152,6 +158,9 @@ impl Observed {
             Activity::Input(input) => oracle.on_input(node, input),
             Activity::Effect(effect) => {
                 oracle.on_effect(node, incarnation, view, effect);
+                if let Effect::Store { ticket, op: StoreOp::Append { .. }, .. } = effect {
+                    known.appends.insert(*ticket);
+                }
                 if matches!(effect, Effect::Halt { why: Halt::Stopped }) {
                     known.is_closing = true;
                     oracle.check_clean_shutdown(node, view, &known.host.disks());
@@ -164,7 +173,8 @@ impl Observed {
                     self.swapped += 1;
                 }
             }
-            Activity::Settled { connections } => {
+            Activity::Settled { connections, appends } => {
+                assert!(appends <= known.appends.len(), "an append has ended, but holds memory");
                 known.connections = connections;
                 known.broker_epoch = view.broker_epoch();
                 oracle.check_node(node, incarnation, view);

@@ -4,7 +4,9 @@ use super::machine::{Machine, files, named};
 use crate::plan::{Plan, nodes};
 use crate::random::Random as _;
 use crate::world::disk::Disk;
+use bytes::Bytes;
 use klamm_log::log::snapshot::CHECKPOINT;
+use klamm_metadata::controller::security::BOOTSTRAP_FILE;
 use klamm_protocol::id::{BrokerId, DirId, Uuid};
 use klamm_server::bootstrap::identity::{self, Found};
 use klamm_store::{Identity, MetaProperties};
@@ -27,6 +29,9 @@ pub(in crate::run) fn format(plan: &Plan, node: u32, disks: &[Disk], ids: &[Uuid
         nodes::first_checkpoint(plan, node).filter(|_| ids[0] == nodes::directory(node));
     let arguments = identity::Plan { checkpoint, ..arguments(nodes::owner(node)) };
     let mut machine = Machine::copy_of(plan, node, disks, nodes::seed_of(plan, node));
+    if !machine.is_reliable {
+        interrupt_wrong_format(&mut machine);
+    }
     let command =
         async |disks: &[_]| identity::format_with_ids(&arguments, disks, |at| ids[at]).await;
     let done = machine.run(command, |_| Ok(())).expect("nothing is inspected");
@@ -35,10 +40,32 @@ pub(in crate::run) fn format(plan: &Plan, node: u32, disks: &[Disk], ids: &[Uuid
     let voters = files(&machine.disks).into_iter().find(|(path, _)| path.ends_with(CHECKPOINT));
     let voters = voters.and_then(|(_, content)| content);
     assert_eq!(voters, arguments.checkpoint, "format: a formatted node has its initial voters");
+    let has_users = machine.disks[0].content(BOOTSTRAP_FILE).is_some();
+    assert!(!has_users, "format: the users of an interrupted format are left");
     let found = machine.complete(identity::read(&named(&machine.disks), DirId(0)));
     let is_own = matches!(&found, Ok(Found::Formatted(owner)) if *owner == machine.owner);
     assert!(is_own, "format: node {node} is found as {found:?}");
     machine.install(disks);
+}
+
+/// The operator begins with other voters and users, and kills the command before it has formatted a
+/// directory.
+fn interrupt_wrong_format(machine: &mut Machine) {
+    let wrong = || Some(Bytes::from_static(b"wrong"));
+    let owner = machine.owner.clone();
+    let arguments = identity::Plan { checkpoint: wrong(), bootstrap: wrong(), ..arguments(owner) };
+    let command = async |disks: &[_]| {
+        identity::format_with_ids(&arguments, disks, |_| Uuid([0xee; 16])).await
+    };
+    let mut left = machine.copy_disks();
+    let keep_unformatted = |machine: &mut Machine| {
+        if machine.disks.iter().all(|disk| disk.content(MetaProperties::FILE).is_none()) {
+            left = machine.copy_disks();
+        }
+        Ok(())
+    };
+    drop(machine.run(command, keep_unformatted));
+    machine.disks = left;
 }
 
 /// The operator formats a node that has data, and lists a wrong directory beside its first one.

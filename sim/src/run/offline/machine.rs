@@ -100,7 +100,7 @@ impl Machine {
         copy
     }
 
-    fn copy_disks(&mut self) -> Vec<Disk> {
+    pub(super) fn copy_disks(&mut self) -> Vec<Disk> {
         self.disks.clone().iter().map(|disk| self.copy_disk(disk)).collect()
     }
 

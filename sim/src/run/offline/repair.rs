@@ -144,7 +144,18 @@ fn compare(
             Ok(false)
         };
     }
+    let reaches_end = |log: &Log| {
+        log.batches.last().is_some_and(|last| last.header().next_offset() == log.state.end)
+    };
+    if reaches_end(before) && !reaches_end(after) {
+        return Err("readers cannot reach the end of the log".to_owned());
+    }
     let is_kept = |batch: &Batch| after.batches.contains(batch);
+    let is_remembered = |header: &BatchHeader| {
+        let producer = after.state.producers.get(header.producer_id);
+        producer
+            .is_some_and(|it| it.batches.iter().any(|it| it.last_offset == header.last_offset()))
+    };
     let mut has_lost = false;
     for (at, batch) in before.batches.iter().enumerate() {
         let header = batch.header();
@@ -158,6 +169,8 @@ fn compare(
             }
         } else if has_copy || !may_be_dropped(header, marker, corrupt) {
             return Err(format!("a batch is lost needlessly [{header:?}]"));
+        } else if is_remembered(header) {
+            return Err(format!("a retry of a lost batch would pass for a duplicate [{header:?}]"));
         } else {
             has_lost = true;
         }

@@ -4,6 +4,7 @@ use super::machine::{Log, Machine, file_systems, named};
 use crate::random::Random as _;
 use bytes::{BufMut as _, Bytes};
 use klamm_log::log::aborted::{Aborted, index_path};
+use klamm_log::log::checkpoint;
 use klamm_log::log::producers::Producers;
 use klamm_protocol::id::DirId;
 use klamm_store::KAFKA_CLEAN_FILE;
@@ -35,12 +36,13 @@ fn prepare(machine: &mut Machine) -> Result<Option<Intact>, String> {
 /// Kafka runs on the directories, and klamm takes them back.
 pub(super) fn round_trip(machine: &mut Machine) -> Result<bool, String> {
     let Some(logs) = prepare(machine)? else { return Ok(false) };
-    let is_clean = machine.rng.random();
-    machine.complete(run_kafka(machine, &logs, is_clean)).map_err(|why| why.to_string())?;
+    // If the topics' policy has changed, only Kafka's checkpoint shows which logs have gaps.
+    let (is_clean, has_new_policy): (bool, bool) = (machine.rng.random(), machine.rng.random());
+    let kafka = run_kafka(machine, &logs, is_clean, has_new_policy);
+    machine.complete(kafka).map_err(|why| why.to_string())?;
     let is_compacted = |topic: &str| {
-        logs.iter().any(|((_, folder), log)| {
-            log.state.has_gaps && folder.rsplit_once('-').is_some_and(|(of, _)| of == topic)
-        })
+        let mut with_gaps = logs.iter().filter(|(_, log)| log.state.has_gaps && !has_new_policy);
+        with_gaps.any(|((_, folder), _)| folder.rsplit_once('-').is_some_and(|(of, _)| of == topic))
     };
     // As a node does at each start.
     let command = async |disks: &[_]| {
@@ -57,8 +59,13 @@ pub(super) fn round_trip(machine: &mut Machine) -> Result<bool, String> {
 }
 
 /// Writes what Kafka leaves: its own marks, and aborted transactions only in the segments' indexes.
-async fn run_kafka(machine: &Machine, logs: &Intact, is_clean: bool) -> io::Result<()> {
-    let dirs = file_systems(&named(&machine.disks));
+async fn run_kafka(
+    machine: &Machine,
+    logs: &Intact,
+    is_clean: bool,
+    lists_cleaned: bool,
+) -> io::Result<()> {
+    let (dirs, mut cleaned) = (file_systems(&named(&machine.disks)), BTreeMap::new());
     for ((dir, folder), log) in logs {
         let (disk, fs) = (&machine.disks[usize::from(dir.0)], &dirs[usize::from(dir.0)]);
         let mut indexes = BTreeMap::<_, Vec<u8>>::new();
@@ -79,10 +86,14 @@ async fn run_kafka(machine: &Machine, logs: &Intact, is_clean: bool) -> io::Resu
                 write(fs, &path, producers.encode()).await?;
             }
         }
+        // As in a log that klamm has never had.
+        disk.remove_externally(&format!("{folder}/compaction-checkpoint"));
+        cleaned
+            .extend((log.state.has_gaps && lists_cleaned).then(|| (folder.clone(), log.state.end)));
         fs.sync_dir(folder).await?;
     }
     for fs in &dirs {
-        write(fs, CLEANER_FILE, Bytes::new()).await?;
+        write(fs, CLEANER_FILE, checkpoint::encode(&cleaned).into()).await?;
         if is_clean {
             write(fs, KAFKA_CLEAN_FILE, r#"{"version":0,"brokerEpoch":15}"#.into()).await?;
         } else {

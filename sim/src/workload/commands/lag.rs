@@ -73,6 +73,9 @@ pub(super) async fn run(session: &mut Session, _: &Plan, rng: &mut Rng) -> Outco
         }
         let groups = poller.look_at_groups(session, |_| true).await;
         let now = session.script.wall();
+        if groups.look.has_all_groups {
+            check_all_listed(session)?;
+        }
         groups.record(&mut cluster, now);
         cluster.record_lag(now);
         for group in groups.look.groups.keys().map(String::as_str).chain([GROUP]) {
@@ -94,6 +97,17 @@ async fn read_commits(session: &Session, index: i32, next: &mut Offset) -> Optio
     let plain = batches.iter().filter(|batch| !batch.header().is_transactional());
     let records = plain.filter_map(|batch| Records::of(batch, usize::MAX).ok()).flatten();
     Some(records.flatten().filter_map(Committed::decode).collect())
+}
+
+/// The monitor forgets a group that complete lists lack, so each broker must have sent its part.
+fn check_all_listed(session: &Session) -> Outcome {
+    let Some((.., Response::Metadata(metadata))) = session.exchanges.first() else {
+        return Err("lag monitor: it has all groups without knowing the brokers".to_owned());
+    };
+    let lists = session.exchanges.iter().filter(
+        |(.., response)| matches!(response, Response::ListGroups(it) if it.error_code.is_none()),
+    );
+    require("lag monitor: the lists of all groups", lists.count(), metadata.brokers.len())
 }
 
 /// Lag counts up to `ends`, which must be after all records and before trailing markers and aborted

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const REASSIGN: ClientId = ClientId(750);
 const RESET: ClientId = ClientId(751);
-const LAG_MONITOR: ClientId = ClientId(640);
+const LAG_MONITOR: ClientId = ClientId(635);
 
 pub(super) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, BoxedActor)> {
     let mut all = Vec::new();
