@@ -1,11 +1,11 @@
-//! The rules of Fetch and ListOffsets that hold in any state of a cluster. Both this crate's model
-//! and the simulator's model of a cluster under faults apply them.
+//! Helpers that read requests, responses and logs, for the model and the simulator's other checks.
 
+use bytes::Bytes;
 use klamm_protocol::id::{Offset, PartitionIndex, ProducerId, Uuid};
-use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Record, Records};
 use klamm_protocol::wire::records::marker::Marker;
-use std::ops::Range;
 
 /// The timestamp with which ListOffsets asks for the end of the readable records.
 pub const LATEST: i64 = -1;
@@ -13,6 +13,9 @@ pub const LATEST: i64 = -1;
 pub const EARLIEST: i64 = -2;
 /// The same for the record with the largest timestamp.
 pub const MAX_TIMESTAMP: i64 = -3;
+
+/// More than any batch of a test holds.
+pub(crate) const RECORDS_BYTES_MAX: usize = 64 << 20;
 
 /// A partition as it appears on the wire, with either the name or the id of its topic.
 pub type Key<'a> = (&'a str, Uuid, PartitionIndex);
@@ -37,21 +40,52 @@ pub fn readable_end(isolation_level: i8, high_watermark: Offset, last_stable: Of
     if isolation_level == 1 { last_stable } else { high_watermark }
 }
 
-/// The offset of the marker that ends a producer's transaction, and whether it commits. `markers`
-/// are those from one of its batches on, with their offsets.
-pub fn transaction_end(
+/// The offset of the producer's first marker in these batches, and whether it commits.
+pub fn transaction_end<'a>(
     producer: ProducerId,
-    mut markers: impl Iterator<Item = (Offset, Marker)>,
+    batches: impl Iterator<Item = &'a Batch>,
 ) -> Option<(Offset, bool)> {
-    markers.find(|(_, it)| it.producer == producer).map(|(offset, it)| (offset, it.is_commit))
+    batches
+        .filter(|it| it.header().producer_id == producer)
+        .find_map(|it| Some((it.header().base_offset, Marker::of(it)?.is_commit)))
 }
 
-/// What a lookup by time finds: the first of these records that is at least as recent, and lies in
-/// the range. Each has an offset, a timestamp, and whatever else the caller needs.
-pub fn first_at<T>(
-    time: Timestamp,
-    offsets: &Range<Offset>,
-    records: impl IntoIterator<Item = (Offset, Timestamp, T)>,
-) -> Option<(Offset, Timestamp, T)> {
-    records.into_iter().find(|(offset, at, _)| *at >= time && offsets.contains(offset))
+/// The records of a batch that a broker has accepted.
+#[inline]
+#[must_use]
+pub fn records_of(batch: &Batch) -> Vec<Record> {
+    let records = Records::of(batch, RECORDS_BYTES_MAX).and_then(Iterator::collect);
+    records.expect("a batch that a broker has accepted is valid")
+}
+
+/// The bytes of a `records` field, which are empty if it is null.
+#[inline]
+pub(crate) fn bytes_of(records: &Option<klamm_protocol::wire::Records>) -> Bytes {
+    records.as_ref().and_then(|it| it.bytes()).unwrap_or_default()
+}
+
+/// The partitions in the topics of a request or a response, each with its topic.
+pub fn with_topics<'a, T, P: 'a>(
+    topics: &'a [T],
+    partitions: impl Fn(&'a T) -> &'a Vec<P>,
+) -> impl Iterator<Item = (&'a T, &'a P)> {
+    topics.iter().flat_map(move |topic| partitions(topic).iter().map(move |it| (topic, it)))
+}
+
+/// The number of leading items, out of `len` sorted ones, that satisfy `is_before`. The time is
+/// logarithmic in the number that do not.
+pub fn count_before(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let mut low = 0;
+    let mut high = len;
+    let mut stride = 1;
+    while low < high {
+        let at = high.saturating_sub(stride).max(low.midpoint(high));
+        if is_before(at) {
+            low = at + 1;
+        } else {
+            high = at;
+            stride = stride.saturating_mul(2);
+        }
+    }
+    low
 }

@@ -2,26 +2,9 @@
 //! slowest and this map is fastest.
 
 use klamm_protocol::id::Offset;
+use klamm_spec::reads::count_before;
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
-
-/// The number of leading items, out of `len` sorted ones, that satisfy `is_before`. The time is
-/// logarithmic in the number that do not.
-pub(crate) fn count_before(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let mut low = 0;
-    let mut high = len;
-    let mut stride = 1;
-    while low < high {
-        let at = high.saturating_sub(stride).max(low.midpoint(high));
-        if is_before(at) {
-            low = at + 1;
-        } else {
-            high = at;
-            stride = stride.saturating_mul(2);
-        }
-    }
-    low
-}
 
 /// A map ordered by offset, with the method names of `BTreeMap`.
 #[derive(Clone, Debug)]

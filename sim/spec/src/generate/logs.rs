@@ -82,7 +82,7 @@ async fn list_offsets(client: &mut Client<'_>) -> Outcome {
     let wanted = |it: TopicPartition| {
         let log = client.log(&it);
         let recorded = draw
-            .any(log.entries_from(Offset::ZERO).iter().flat_map(|it| &it.records))
+            .any(log.entries_from(Offset::ZERO).iter().flat_map(|it| it.records()))
             .map_or(0, |it| it.timestamp.0);
         let timestamp = Timestamp(draw.mostly(
             draw.pick(&[recorded, recorded, recorded + 1, 0, -1, -2, -3]),

@@ -140,7 +140,7 @@ pub(super) fn sequenced(
         client.log(partition).written_by(id).iter().find(|it| is_original(&it.header))
     {
         builder = BatchBuilder::new(original.header.compression().unwrap_or_default(), None);
-        original.records.iter().for_each(|it| builder.push(it.timestamp, &it.payload));
+        original.records().iter().for_each(|it| builder.push(it.timestamp, &it.payload));
     }
     bytes(&if is_transactional {
         builder.finish_transactional(identity)

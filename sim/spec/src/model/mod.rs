@@ -4,6 +4,8 @@
 pub(crate) mod apis;
 pub(crate) mod cluster;
 pub(crate) mod differences;
+pub(crate) mod history;
+pub(crate) mod register;
 pub(crate) mod rule;
 
 pub(crate) mod admin;

@@ -75,11 +75,17 @@ pub(crate) enum Rejection {
     Transient(&'static str),
 }
 
+impl From<String> for Rejection {
+    fn from(why: String) -> Self {
+        Self::Wrong(why)
+    }
+}
+
 /// Rejects the response unless the condition holds.
 macro_rules! require {
     ($condition:expr, $($message:tt)+) => {
         if !$condition {
-            return Err($crate::model::rule::Rejection::Wrong(format!($($message)+)));
+            return Err(format!($($message)+).into());
         }
     };
 }

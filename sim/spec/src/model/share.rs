@@ -8,9 +8,9 @@ use super::differences::KafkaDefect;
 use super::log::Log;
 use super::rule::{Call, Rejection, Rule, Verdict, check, message, require};
 use super::{Model, TopicPartition};
+use crate::reads::bytes_of;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
     DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
@@ -113,8 +113,7 @@ impl SharePartition {
     }
 
     fn acquire(&mut self, member: &str, log: &mut Log, shown: &PartitionData) -> Verdict<usize> {
-        let sent = log
-            .check_batches(&shown.records.as_ref().and_then(Records::bytes).unwrap_or_default())?;
+        let sent = log.check_batches(&bytes_of(&shown.records))?;
         let readable = self.start..log.readable_end(self.isolation_level);
         let mut acquired = 0;
         for range in &shown.acquired_records {

@@ -3,7 +3,8 @@
 use crate::check::Facts;
 use crate::check::rule::{Node, ReplicaChange, Rule};
 use crate::model::reference::{Moment, PendingRequest, Reference, Responder};
-use crate::plan::transactions::SHARE_STATE;
+use crate::plan::transactions::{KEYED, SHARE_STATE};
+use crate::workload::compacted;
 use klamm_log::partition::{Owner, Partition};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::Response;
@@ -27,7 +28,11 @@ impl Rule for Reference {
     fn on_commit(&mut self, _: Node<'_>, partition: &Partition, batch: &Batch) -> Verdict {
         // To the model, the logs of the transaction and share coordinators are like any other.
         let is_plain = matches!(&*partition.topic, TRANSACTIONS_TOPIC | SHARE_STATE);
-        self.commit(partition.id, if is_plain { Owner::Clients } else { partition.owner }, batch)
+        match partition.owner {
+            Owner::Controller => Ok(()),
+            Owner::Coordinator if !is_plain => self.commit_to_groups(partition.id, batch),
+            Owner::Coordinator | Owner::Clients => self.commit(partition.id, batch),
+        }
     }
 }
 
@@ -70,6 +75,10 @@ impl Responder for Responding<'_> {
         let led = self.facts.nodes.get(&self.node)?.process.led.get(&id)?;
         (led.since < self.sent_at && led.epoch == self.facts.image.partition(id)?.leader_epoch)
             .then_some(led.epoch)
+    }
+
+    fn is_compacted(&self, topic: &str) -> bool {
+        topic.ends_with(compacted::TOPIC) || topic == KEYED || topic.starts_with("__")
     }
 
     fn uploaded(&self, id: PartitionId) -> Offset {

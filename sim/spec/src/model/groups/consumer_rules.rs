@@ -512,7 +512,7 @@ fn without_names(assignment: &describe::Assignment) -> Vec<TopicPartitions> {
         .collect()
 }
 
-fn partition_set(topics: &[TopicPartitions]) -> Partitions {
+pub(crate) fn partition_set(topics: &[TopicPartitions]) -> Partitions {
     topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)))

@@ -4,6 +4,7 @@ use super::classic::{CONSUMER, State};
 use super::{Unspecified, code};
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
+use crate::model::register::{IDLE, Register};
 use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
 use crate::model::{Model, TopicPartition};
 use klamm_protocol::error::ErrorCode;
@@ -14,9 +15,8 @@ use klamm_protocol::wire::api::offset_fetch::*;
 use klamm_protocol::wire::api::txn_offset_commit::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A group's commits in the order of their writing. A partition's offset is its last commit outside
-/// an open transaction.
-pub(super) type Offsets = Vec<Commit>;
+/// A group's commits. Each partition has a committed or a pending one.
+pub(super) type Offsets = BTreeMap<TopicPartition, Register<Commit>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Commit {
@@ -24,7 +24,6 @@ pub(super) struct Commit {
     offset: Offset,
     leader_epoch: LeaderEpoch,
     metadata: String,
-    open_transaction: Option<ProducerId>,
 }
 
 impl Model {
@@ -35,22 +34,18 @@ impl Model {
         producer: ProducerId,
         is_commit: bool,
     ) {
-        for (_, offsets) in self
-            .groups
-            .offsets
-            .iter_mut()
-            .filter(|(group, _)| self.cluster.offsets_partition(group) == partition)
-        {
-            offsets.retain_mut(|it| {
-                it.open_transaction.take_if(|open| *open == producer).is_none() || is_commit
-            });
+        for (group, offsets) in &mut self.groups.offsets {
+            if self.cluster.offsets_partition(group) == partition {
+                offsets.values_mut().for_each(|it| _ = it.complete(IDLE, producer, is_commit));
+                offsets.retain(|_, it| it.current().is_some() || !it.pending.is_empty());
+            }
         }
     }
 
     /// Applies the deletion of a topic to the groups.
     pub(crate) fn delete_topic_offsets(&mut self, topic: &str) {
         for (group, offsets) in &mut self.groups.offsets {
-            offsets.retain(|it| it.partition.0 != topic);
+            offsets.retain(|key, _| key.0 != topic);
             self.groups.uncommitted.insert(group.clone());
         }
     }
@@ -209,7 +204,6 @@ fn commit(
                 offset: it.committed_offset,
                 leader_epoch: it.committed_leader_epoch,
                 metadata: it.committed_metadata.clone().unwrap_or_default(),
-                open_transaction: transaction.map(|it| it.producer_id),
             })
         }));
     }
@@ -229,7 +223,7 @@ fn commit(
 fn write(
     request: &OffsetCommitRequest,
     transaction: Option<&TxnOffsetCommitRequest>,
-    commits: Offsets,
+    commits: Vec<Commit>,
     model: &mut Model,
     call: &Call,
 ) -> Result<(), ErrorCode> {
@@ -251,10 +245,8 @@ fn write(
     }
     let offsets = model.groups.offsets.entry(id.clone()).or_default();
     for commit in commits {
-        offsets.retain(|it| {
-            it.partition != commit.partition || it.open_transaction != commit.open_transaction
-        });
-        offsets.push(commit);
+        let offset = offsets.entry(commit.partition.clone()).or_default();
+        offset.write(IDLE, transaction.map(|it| it.producer_id), Some(commit));
     }
     Ok(())
 }
@@ -324,7 +316,7 @@ impl Rule for OffsetDeleteRequest {
                 let result = readable(model, name, partition_index)
                     .and(check(!is_subscribed, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC));
                 if let (Ok(()), Some(offsets)) = (result, model.groups.offsets.get_mut(id)) {
-                    offsets.retain(|it| it.partition != (name.clone(), partition_index));
+                    offsets.remove(&(name.clone(), partition_index));
                 }
                 partitions.push(OffsetDeleteResponsePartition {
                     partition_index,
@@ -431,7 +423,8 @@ fn fetch(
         Ok(()) if is_stable => drop(model.groups.uncommitted.remove(&group_id)),
         _ => {}
     }
-    let offsets = model.groups.offsets.get(&group_id).map_or(&[][..], Vec::as_slice);
+    let none = Offsets::new();
+    let offsets = model.groups.offsets.get(&group_id).unwrap_or(&none);
     let mut topics = Vec::new();
     for topic in request.topics.clone().unwrap_or_else(|| committed_topics(offsets, model, call)) {
         let look_up = |index| {
@@ -440,16 +433,11 @@ fn fetch(
                 model.allows(Operation::Describe, Resource::Topic, name),
                 ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             )?;
-            let mut commits =
-                offsets.iter().filter(|it| it.partition.0 == *name && it.partition.1 == index);
-            let relevant =
-                if model.differs(Difference::SupersededOffsetIsStable) { 1 } else { usize::MAX };
-            check(
-                !is_stable
-                    || commits.clone().rev().take(relevant).all(|it| it.open_transaction.is_none()),
-                ErrorCode::UNSTABLE_OFFSET_COMMIT,
-            )?;
-            Ok(commits.rfind(|it| it.open_transaction.is_none()))
+            let Some(offset) = offsets.get(&(name.clone(), index)) else { return Ok(None) };
+            let may_skip = model.differs(Difference::SupersededOffsetIsStable);
+            let is_settled = offset.pending.iter().all(|it| it.is_superseded && may_skip);
+            check(!is_stable || is_settled, ErrorCode::UNSTABLE_OFFSET_COMMIT)?;
+            Ok(offset.current())
         };
         let partitions =
             topic.partition_indexes.iter().map(|index| fetched(*index, look_up(*index))).collect();
@@ -477,14 +465,12 @@ fn check_fetcher(request: &OffsetFetchRequestGroup, model: &Model) -> Result<(),
 
 /// What a request for all offsets stands for.
 fn committed_topics(
-    offsets: &[Commit],
+    offsets: &Offsets,
     model: &Model,
     call: &Call,
 ) -> Vec<OffsetFetchRequestTopics> {
     let mut topics = BTreeMap::<&String, BTreeSet<PartitionIndex>>::new();
-    for (name, index) in
-        offsets.iter().filter(|it| it.open_transaction.is_none()).map(|it| &it.partition)
-    {
+    for ((name, index), _) in offsets.iter().filter(|(_, it)| it.current().is_some()) {
         if model.allows(Operation::Describe, Resource::Topic, name) {
             topics.entry(name).or_default().insert(*index);
         }

@@ -1,48 +1,23 @@
-//! Fetch by consumers, and fetch sessions (KIP-227).
+//! Fetch by consumers on the idle cluster.
 
 use super::NO_EPOCH;
 use super::read::Limits;
+use super::session::{Cached, Key, Session};
 use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{Call, Rejection, Rule, Verdict, check, order_like, require};
-use crate::reads;
+use crate::reads::{self, bytes_of, with_topics};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
+use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::wire::Records;
 use klamm_protocol::wire::api::fetch::{
     EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse,
     LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
-use std::collections::BTreeMap;
 
 /// A fetch that may wait this long must return early when records arrive.
 pub(crate) const LONG_POLL_MS: i32 = 10_000;
-
-/// The open sessions by broker and id.
-pub(crate) type Sessions = BTreeMap<(BrokerId, i32), Session>;
-
-#[derive(Clone, Debug)]
-pub(crate) struct Session {
-    /// The epoch of the next request, or 0 for a fetch without a session.
-    pub epoch: i32,
-    pub uses_topic_ids: bool,
-    /// In the order in which they get their share of the response.
-    pub partitions: Vec<Cached>,
-}
-
-/// A partition as it appears on the wire, with either the name or the id of its topic.
-type Key = (String, Uuid, PartitionIndex);
-
-#[derive(Clone, Debug)]
-pub(crate) struct Cached {
-    pub key: Key,
-    /// The name that the topic had when the partition was added.
-    pub topic: Option<String>,
-    pub wanted: FetchPartition,
-    /// The high watermark and log start offset that the client was last sent.
-    reported: Option<(Offset, Offset)>,
-}
 
 /// Takes the request's session out of the model, or starts one, and applies the request's changes
 /// to it.
@@ -58,44 +33,24 @@ fn take_session(
         check(session.epoch == request.session_epoch, ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
         check(session.uses_topic_ids == uses_topic_ids, ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR)?;
     }
-    let is_incremental = request.session_epoch > 0;
-    let mut partitions = match model.sessions.remove(&id) {
-        Some(session) if is_incremental => session.partitions,
-        Some(_) | None => Vec::new(),
-    };
-    let forget = |partitions: &mut Vec<Cached>| {
-        for key in reads::forgotten(request).filter(|_| is_incremental) {
-            partitions.retain(|it| (it.key.0.as_str(), it.key.1, it.key.2) != key);
-        }
-    };
-    let forgets_first = model.differs(Difference::SessionForgetsFirst);
-    if forgets_first {
-        forget(&mut partitions);
-    }
+    let known = model.sessions.remove(&id).filter(|_| request.session_epoch > 0);
+    let mut session = known.unwrap_or(Session { uses_topic_ids, ..Session::default() });
     for ((name, id, index), wanted) in reads::requested(request) {
-        let (key, wanted) = ((name.to_owned(), id, index), wanted.clone());
-        let Some(cached) = partitions.iter_mut().find(|it| it.key == key) else {
-            let topic = if uses_topic_ids { model.topic_name(id) } else { Some(&key.0) }.cloned();
-            partitions.push(Cached { key, topic, wanted, reported: None });
-            continue;
-        };
-        let is_new_epoch = cached.wanted.current_leader_epoch != wanted.current_leader_epoch;
-        if cached.reported.is_some()
-            && is_new_epoch
+        if let Some(at) = session.find(Some(name), id, index)
+            && session.partitions[at].wanted.current_leader_epoch != wanted.current_leader_epoch
             && model.differs(Difference::SessionResendsOffsets)
         {
-            cached.reported = None;
+            session.partitions[at].last = None;
         }
-        cached.wanted = wanted;
     }
-    if !forgets_first {
-        forget(&mut partitions);
-    }
-    if partitions.is_empty() && request.session_epoch > 0 {
+    session.update(request, model.differs(Difference::SessionForgetsFirst), |name, id| {
+        if uses_topic_ids { model.topic_name(id).map(String::as_str) } else { Some(name) }
+    });
+    if session.partitions.is_empty() && request.session_epoch > 0 {
         // An emptied session is closed, and the request is served without one.
         return take_session(&FetchRequest { session_epoch: -1, ..request.clone() }, model, call);
     }
-    Ok(Session { epoch: request.session_epoch + 1, uses_topic_ids, partitions })
+    Ok(session)
 }
 
 /// Checks a fetch position. Returns the end of the last common epoch if the client's log has
@@ -130,8 +85,7 @@ fn locate(
             partition.epoch_end(wanted.last_fetched_epoch).ok_or(ErrorCode::OFFSET_OUT_OF_RANGE)?;
         // A session can continue in a version without the diverging epoch. Then only the lack of
         // records shows it.
-        let is_empty =
-            actual.records.as_ref().and_then(Records::bytes).is_none_or(|it| it.is_empty());
+        let is_empty = bytes_of(&actual.records).is_empty();
         let is_shown = |epoch: &LeaderEpoch| {
             if call.version >= 12 { *epoch == actual.diverging_epoch.epoch } else { is_empty }
         };
@@ -226,7 +180,7 @@ fn read(
     if diverging.is_some() || !actual.error_code.is_none() {
         return Ok(PartitionData { diverging_epoch: diverging.unwrap_or_default(), ..data });
     }
-    let records = actual.records.as_ref().and_then(Records::bytes).unwrap_or_default();
+    let records = bytes_of(&actual.records);
     let next = log.check_read(
         wanted.fetch_offset..log.readable_end(request.isolation_level),
         &limits,
@@ -285,10 +239,9 @@ fn read_all(
         };
         let has_news =
             size > 0 || !data.error_code.is_none() || data.diverging_epoch.epoch != NO_EPOCH;
-        let offsets = Some((data.high_watermark, data.log_start_offset));
         if data.error_code == ErrorCode::TOPIC_AUTHORIZATION_FAILED
             && shown.is_none()
-            && cached.reported.is_some()
+            && cached.last.is_some()
             && model.differs(Difference::IdleSessionPartitions)
         {
             continue;
@@ -298,7 +251,9 @@ fn read_all(
         if size > 0 {
             served.push(cached.key.clone());
         }
-        if std::mem::replace(&mut cached.reported, offsets) != offsets || has_news {
+        let offsets = |it: &PartitionData| (it.high_watermark, it.log_start_offset);
+        let last = cached.last.replace(PartitionData { records: None, ..data.clone() });
+        if has_news || last.is_none_or(|it| offsets(&it) != offsets(&data)) {
             results.push((cached.key.clone(), data));
         }
     }
@@ -356,13 +311,10 @@ impl Rule for FetchRequest {
             Ok(session) => session,
             Err(error_code) => return Ok(FetchResponse { error_code, ..Default::default() }),
         };
-        let keyed = |topic: &FetchableTopicResponse, it: &PartitionData| {
-            ((topic.topic.clone(), topic.topic_id, it.partition_index), it.clone())
-        };
-        let shown: Vec<_> = actual
-            .responses
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |it| keyed(topic, it)))
+        let shown: Vec<_> = with_topics(&actual.responses, |it| &it.partitions)
+            .map(|(topic, it)| {
+                ((topic.topic.clone(), topic.topic_id, it.partition_index), it.clone())
+            })
             .collect();
         let reads = read_all(self, model, call, &mut session, &shown)?;
 

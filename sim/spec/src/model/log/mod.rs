@@ -1,21 +1,27 @@
 //! A partition's log: the list of all batches ever appended. Producer state, transactions and
 //! leader epochs are derived from that list.
 //!
-//! Actions wait until their writes are replicated, so the high watermark is the log end offset.
+//! On the idle cluster, actions wait until their writes are replicated, so the high watermark is
+//! the log end offset. Under faults, the list has the committed batches.
 
 mod fetch;
 mod offsets;
 mod produce;
 mod producers;
 mod read;
+mod session;
+mod states;
 
-pub(crate) use fetch::{LONG_POLL_MS, Sessions};
+pub(crate) use fetch::LONG_POLL_MS;
+pub(crate) use session::{Session, Sessions};
+pub(crate) use states::{Read, States};
 
 use super::admin::{Operation, Resource};
 use super::differences::Difference;
-use super::rule::{Call, check};
+use super::register::{IDLE, Moment};
+use super::rule::{Call, check, require};
 use super::{Model, Partition};
-use crate::reads;
+use crate::reads::{self, RECORDS_BYTES_MAX, count_before, records_of};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use klamm_protocol::time::Timestamp;
@@ -24,22 +30,24 @@ use klamm_protocol::wire::record::{Record, Records};
 use klamm_protocol::wire::records::marker::Marker;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::rc::Rc;
 
 const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Log {
     start: Offset,
-    entries: Vec<Rc<Entry>>,
+    entries: Vec<Entry>,
     verifications: BTreeMap<ProducerId, producers::Verification>,
 }
 
 /// One batch.
 #[derive(Clone)]
 pub(crate) struct Entry {
+    /// As it is stored.
     pub header: BatchHeader,
-    pub records: Vec<Record>,
+    /// As it was produced, until a response shows how it is stored.
+    pub batch: Batch,
+    committed_at: Moment,
     marker: Option<Marker>,
     /// False until a response shows the time that the broker chose, and a marker's coordinator
     /// epoch.
@@ -58,20 +66,62 @@ impl fmt::Debug for Entry {
 }
 
 impl Entry {
-    fn decode(batch: &Batch) -> Option<Self> {
-        let records = Records::of(batch, 1 << 24).ok()?.collect::<Result<_, _>>().ok()?;
-        Some(Self {
+    #[inline]
+    fn new(batch: &Batch) -> Self {
+        Self {
             header: *batch.header(),
-            records,
+            batch: batch.clone(),
+            committed_at: IDLE,
             marker: Marker::of(batch),
             is_time_known: true,
             is_size_known: true,
             may_roll: false,
-        })
+        }
+    }
+
+    /// `None` if the records are invalid.
+    fn decode(batch: &Batch) -> Option<Self> {
+        let mut records = Records::of(batch, RECORDS_BYTES_MAX).ok()?;
+        records.all(|it| it.is_ok()).then(|| Self::new(batch))
+    }
+
+    #[inline]
+    pub(crate) fn records(&self) -> Vec<Record> {
+        let mut records = records_of(&self.batch);
+        if self.header.is_log_append_time() {
+            records.iter_mut().for_each(|it| it.timestamp = self.header.max_timestamp);
+        }
+        records
     }
 }
 
 impl Log {
+    pub(crate) const fn new() -> Self {
+        Self { start: Offset::ZERO, entries: Vec::new(), verifications: BTreeMap::new() }
+    }
+
+    /// Appends a batch that the cluster has committed.
+    #[inline]
+    pub(crate) fn commit(&mut self, now: Moment, batch: &Batch) -> Result<(), String> {
+        let BatchHeader { base_offset, leader_epoch, .. } = *batch.header();
+        let (end, last) = (self.end(), self.entries.last().map(|it| it.header.leader_epoch));
+        require!(
+            base_offset == end && last <= Some(leader_epoch),
+            "a committed batch (offset {base_offset}, epoch {leader_epoch}) does not continue the \
+             log (end offset {end}, last epoch {})",
+            last.unwrap_or(NO_EPOCH)
+        );
+        self.entries.push(Entry { committed_at: now, ..Entry::new(batch) });
+        Ok(())
+    }
+
+    /// The last batch that was committed before that moment.
+    #[inline]
+    pub(crate) fn last_before(&self, moment: Moment) -> Option<&BatchHeader> {
+        let count = count_before(self.entries.len(), |at| self.entries[at].committed_at < moment);
+        self.entries[..count].last().map(|it| &it.header)
+    }
+
     /// Whether nothing was ever appended.
     pub(crate) fn is_unused(&self) -> bool {
         self.entries.is_empty()
@@ -81,13 +131,28 @@ impl Log {
         self.start
     }
 
+    #[inline]
     pub(crate) fn end(&self) -> Offset {
         self.entries.last().map_or(Offset::ZERO, |it| it.header.next_offset())
     }
 
     /// The batches from the one that holds `offset`, even if they are deleted.
-    pub(crate) fn entries_from(&self, offset: Offset) -> &[Rc<Entry>] {
-        &self.entries[self.entries.partition_point(|it| it.header.last_offset() < offset)..]
+    #[inline]
+    pub(crate) fn entries_from(&self, offset: Offset) -> &[Entry] {
+        let all = &self.entries;
+        &all[count_before(all.len(), |at| all[at].header.next_offset() <= offset)..]
+    }
+
+    /// The batch that holds `offset`.
+    #[inline]
+    pub(crate) fn at(&self, offset: Offset) -> Option<&Entry> {
+        self.entries_from(offset).first()
+    }
+
+    /// The offset of the producer's next marker, and whether that commits.
+    #[inline]
+    fn marker_after(&self, producer: ProducerId, offset: Offset) -> Option<(Offset, bool)> {
+        reads::transaction_end(producer, self.entries_from(offset).iter().map(|it| &it.batch))
     }
 
     pub(crate) fn last_stable(&self) -> Offset {
@@ -98,15 +163,13 @@ impl Log {
     }
 
     pub(crate) fn is_marker(&self, offset: Offset) -> bool {
-        self.entries_from(offset).first().is_some_and(|it| it.marker.is_some())
+        self.at(offset).is_some_and(|it| it.marker.is_some())
     }
 
     /// Whether the offset holds a record of an aborted transaction.
     pub(crate) fn is_aborted(&self, offset: Offset) -> bool {
-        let entries = self.entries_from(offset);
-        let markers = entries.iter().filter_map(|it| Some((it.header.base_offset, it.marker?)));
-        let batch = entries.first().map(|it| &it.header).filter(|it| it.is_transactional());
-        let end = batch.and_then(|it| reads::transaction_end(it.producer_id, markers));
+        let batch = self.at(offset).filter(|it| it.header.is_transactional());
+        let end = batch.and_then(|it| self.marker_after(it.header.producer_id, offset));
         end.is_some_and(|(marker, is_commit)| !is_commit && offset < marker)
     }
 
@@ -216,8 +279,7 @@ impl Model {
         } else {
             marker.batch(about)
         };
-        let entry = Entry::decode(&batch).expect("the codec decodes its markers");
-        self.append(topic, index, Entry { is_time_known: false, ..entry });
+        self.append(topic, index, Entry { is_time_known: false, ..Entry::new(&batch) });
     }
 
     fn has_small_segments(&self, topic: &str) -> bool {
@@ -236,11 +298,7 @@ impl Model {
         let partition = self.partition_mut(topic, index).expect("the partition exists");
         partition.was_moved = true;
         partition.deferred.clear();
-        if may_roll {
-            for entry in &mut partition.log.entries {
-                Rc::make_mut(entry).may_roll = true;
-            }
-        }
+        partition.log.entries.iter_mut().for_each(|it| it.may_roll |= may_roll);
     }
 
     fn append(&mut self, topic: &str, index: PartitionIndex, mut entry: Entry) {
@@ -251,10 +309,8 @@ impl Model {
         entry.may_roll = may_roll || log.entries.last().is_some_and(|it| it.may_roll);
         entry.header.base_offset = log.end();
         entry.header.leader_epoch = *leader_epoch;
-        for (record, offset) in entry.records.iter_mut().zip(log.end().0..) {
-            record.offset = Offset(offset);
-        }
+        entry.batch = entry.batch.stamp(log.end(), *leader_epoch);
         log.end_verification(&entry.header);
-        log.entries.push(Rc::new(entry));
+        log.entries.push(entry);
     }
 }

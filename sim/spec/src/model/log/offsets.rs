@@ -1,11 +1,12 @@
 //! ListOffsets, OffsetForLeaderEpoch and DeleteRecords.
 
-use super::{Log, NO_EPOCH};
+use super::states::{Found, NOT_FOUND};
+use super::{NO_EPOCH, States};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::KafkaDefect;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
-use crate::reads::{EARLIEST, LATEST, MAX_TIMESTAMP, first_at};
+use crate::model::rule::{Call, Rule, Verdict, check, entry, one_of, order_like};
+use crate::reads::{EARLIEST, LATEST, MAX_TIMESTAMP};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
@@ -27,38 +28,6 @@ const EARLIEST_LOCAL: i64 = -4;
 const SPECIAL: [(i64, i16); 6] =
     [(LATEST, 0), (EARLIEST, 0), (MAX_TIMESTAMP, 7), (EARLIEST_LOCAL, 8), (-5, 9), (-6, 11)];
 
-type Position = (Offset, Timestamp, LeaderEpoch);
-const NOT_FOUND: Position = (Offset::UNKNOWN, Timestamp::NONE, NO_EPOCH);
-
-impl Log {
-    /// The first record from `from` that has at least the target time, or the largest time.
-    fn search(&self, from: Offset, end: Offset, target: i64, actual: Position) -> Position {
-        let mut all = Vec::new();
-        for entry in self.entries_from(from) {
-            for record in entry.records.iter().filter(|it| it.offset >= from) {
-                // A time that no response has shown yet is taken to be the one that best explains
-                // the result.
-                let otherwise = Timestamp(if actual == NOT_FOUND && record.offset >= end {
-                    i64::MAX
-                } else {
-                    i64::MIN
-                });
-                let time = entry.time(
-                    record.timestamp,
-                    if record.offset == actual.0 { actual.1 } else { otherwise },
-                );
-                all.push((record.offset, time, entry.header.leader_epoch));
-            }
-        }
-        let least = if target == MAX_TIMESTAMP {
-            all.iter().map(|it| it.1.0).max().unwrap_or(0)
-        } else {
-            target
-        };
-        first_at(Timestamp(least), &(from..end), all).unwrap_or(NOT_FOUND)
-    }
-}
-
 fn list_offset(
     model: &Model,
     call: &Call,
@@ -66,8 +35,8 @@ fn list_offset(
     topic: &ListOffsetsTopic,
     wanted: &ListOffsetsPartition,
     shown: &ListOffsetsPartitionResponse,
-) -> Result<Position, ErrorCode> {
-    let actual = (shown.offset, shown.timestamp, shown.leader_epoch);
+) -> Result<(Found, LeaderEpoch), ErrorCode> {
+    let actual = (shown.offset, shown.timestamp);
     let (index, target) = (wanted.partition_index, wanted.timestamp.0);
     check(
         model.allows(Operation::Describe, Resource::Topic, &topic.name),
@@ -91,32 +60,33 @@ fn list_offset(
     )?;
     let partition = found?;
     let log = &partition.log;
-    let end = partition.log.readable_end(isolation_level);
+    let time = Timestamp(if target == EARLIEST_LOCAL { EARLIEST } else { target });
+    let look_up = |start| {
+        let states = States { starts: start..=start, ..log.idle(isolation_level) };
+        states.look_up(time, actual).unwrap_or(NOT_FOUND)
+    };
     let deleted = log.entries.iter().filter(|it| {
         it.header.base_offset < log.start && model.tolerates(KafkaDefect::LookupSeesDeletedRecords)
     });
-    let mut allowed = vec![match target {
-        LATEST => (end, Timestamp::NONE, partition.leader_epoch),
-        EARLIEST | EARLIEST_LOCAL => {
-            let epoch = log
-                .entries_from(log.start)
-                .first()
-                .map_or(partition.leader_epoch, |it| it.header.leader_epoch);
-            (log.start, Timestamp::NONE, model.epoch_of_emptied(log, epoch, shown.leader_epoch))
-        }
-        MAX_TIMESTAMP | 0.. => log.search(log.start, end, target, actual),
-        _ => NOT_FOUND,
-    }];
+    let mut allowed = vec![look_up(log.start)];
     for entry in deleted {
         if target == MAX_TIMESTAMP {
-            allowed.push(log.search(entry.header.base_offset, end, target, actual));
+            allowed.push(look_up(entry.header.base_offset));
         } else if (0..=entry.time(entry.header.max_timestamp, wanted.timestamp).0).contains(&target)
             && log.entries.iter().any(|it| it.may_roll)
         {
             allowed.push(NOT_FOUND);
         }
     }
-    Ok(*allowed.iter().find(|it| (it.0, it.1) == (actual.0, actual.1)).unwrap_or(&allowed[0]))
+    let found = one_of(&actual, &allowed);
+    let epoch = log.at(found.0).map_or(partition.leader_epoch, |it| it.header.leader_epoch);
+    let epoch = match time.0 {
+        LATEST => partition.leader_epoch,
+        EARLIEST => model.epoch_of_emptied(log, epoch, shown.leader_epoch),
+        _ if found == NOT_FOUND => NO_EPOCH,
+        _ => epoch,
+    };
+    Ok((found, epoch))
 }
 
 impl Rule for ListOffsetsRequest {
@@ -133,8 +103,8 @@ impl Rule for ListOffsetsRequest {
             for wanted @ &ListOffsetsPartition { partition_index, .. } in &topic.partitions {
                 let shown = entry(&shown, |it| it.partition_index == partition_index);
                 let found = list_offset(model, call, self.isolation_level, topic, wanted, &shown);
-                let ((offset, timestamp, leader_epoch), error_code) =
-                    (found.unwrap_or(NOT_FOUND), found.err().unwrap_or_default());
+                let ((offset, timestamp), leader_epoch) = found.unwrap_or((NOT_FOUND, NO_EPOCH));
+                let error_code = found.err().unwrap_or_default();
                 let result = ListOffsetsPartitionResponse {
                     partition_index,
                     error_code,

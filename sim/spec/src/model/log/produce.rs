@@ -8,6 +8,7 @@ use crate::model::rule::{
     CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like,
 };
 use crate::model::transactions::Enlistment;
+use crate::reads::bytes_of;
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
@@ -27,14 +28,10 @@ const LOG_APPEND_TIME_BIT: i16 = 0b1000;
 /// No codec adds more to a small batch.
 const CODEC_OVERHEAD: usize = 64;
 
-fn bytes_of(data: &PartitionProduceData) -> Bytes {
-    data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default()
-}
-
 /// Whether the request has no transactional batch, or may write with its transactional id.
 fn is_authorized(request: &ProduceRequest, model: &Model) -> bool {
     let partitions = request.topic_data.iter().flat_map(|it| &it.partition_data);
-    let mut batches = partitions.flat_map(|it| BatchHeader::read(&bytes_of(it)));
+    let mut batches = partitions.flat_map(|it| BatchHeader::read(&bytes_of(&it.records)));
     let may_write = |id: &str| model.allows(Operation::Write, Resource::TransactionalId, id);
     !batches.any(|it| it.is_transactional())
         || request.transactional_id.as_deref().is_some_and(may_write)
@@ -112,7 +109,7 @@ impl Rule for ProduceRequest {
                             actual,
                             result: &mut result,
                         };
-                        append.run(self, &bytes_of(data)).err().unwrap_or_default()
+                        append.run(self, &bytes_of(&data.records)).err().unwrap_or_default()
                     }
                 };
                 result.error_message = message(result.error_code, &actual.error_message);
@@ -361,13 +358,12 @@ impl Append<'_> {
         if self.model.uses_append_time(self.topic) {
             let time = broker_time(self.call.sent.wall, self.actual.log_append_time_ms);
             entry.is_time_known = time == self.actual.log_append_time_ms;
-            for it in &mut entry.records {
-                it.timestamp = if entry.is_time_known { time } else { self.call.sent.wall }
-            }
+            entry.header.max_timestamp =
+                if entry.is_time_known { time } else { self.call.sent.wall };
             entry.header.attributes |= LOG_APPEND_TIME_BIT;
         }
         entry.header.max_timestamp =
-            entry.records.iter().map(|it| it.timestamp).max().unwrap_or(Timestamp::NONE);
+            entry.records().iter().map(|it| it.timestamp).max().unwrap_or(Timestamp::NONE);
         self.validate_records(&entry)?;
 
         let codec = CODECS
@@ -398,11 +394,11 @@ impl Append<'_> {
         let [before, after] = ["before", "after"].map(|side| {
             self.model.topic_limit(self.topic, &format!("message.timestamp.{side}.max.ms"))
         });
-        let lacks_key = needs_key && batch.records.iter().any(|it| it.payload.key.is_none());
+        let lacks_key = needs_key && batch.records().iter().any(|it| it.payload.key.is_none());
         let ignores_times = batch.header.is_log_append_time()
             || (lacks_key && self.model.differs(Difference::ErrorPrecedence));
         let mut error = ErrorCode::INVALID_RECORD;
-        for (record, batch_index) in batch.records.iter().zip(0..) {
+        for (record, batch_index) in batch.records().iter().zip(0..) {
             let shown = self.actual.record_errors.iter().find(|it| it.batch_index == batch_index);
             let is_rejected = self.actual.error_code == ErrorCode::INVALID_TIMESTAMP
                 && (shown.is_some() || self.call.version < 8);

@@ -39,7 +39,7 @@ impl Log {
     pub(crate) fn transactions(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
         for Entry { header, marker, .. } in
-            self.entries.iter().map(|it| &**it).filter(|it| it.header.is_transactional())
+            self.entries.iter().filter(|it| it.header.is_transactional())
         {
             match (
                 spans.iter_mut().find(|it| it.producer == header.producer_id && it.end.is_none()),
@@ -68,12 +68,7 @@ impl Log {
 
     /// A producer's batches and markers, newest first.
     pub(crate) fn written_by(&self, producer: ProducerId) -> Vec<&Entry> {
-        self.entries
-            .iter()
-            .rev()
-            .filter(|it| it.header.producer_id == producer)
-            .map(|it| &**it)
-            .collect()
+        self.entries.iter().rev().filter(|it| it.header.producer_id == producer).collect()
     }
 
     /// Returns whether the coordinator must confirm the batch, which is so unless its transaction

@@ -1,7 +1,9 @@
-//! The records and aborted transactions that a fetch may return from one log.
+//! What the idle cluster adds to the rules of a read: a fetch returns all that its limits allow,
+//! lists the exact aborted transactions, and shows what the broker was free to choose.
 
-use super::{Entry, Log};
-use crate::model::rule::{Rejection, Verdict, broker_time, order_like, require};
+use super::{Entry, Log, Read, States};
+use crate::model::rule::{Verdict, broker_time, order_like, require};
+use crate::reads::records_of;
 use bytes::Bytes;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
@@ -9,14 +11,12 @@ use klamm_protocol::wire::api::fetch::AbortedTransaction;
 use klamm_protocol::wire::batch::{Batch, BatchHeader};
 use klamm_protocol::wire::records::marker::Marker;
 use std::ops::Range;
-use std::rc::Rc;
 
 pub(super) struct Limits {
     pub bytes: usize,
     /// A batch within this smaller limit must be returned.
     pub promised: usize,
-    /// The first batch of a response is returned even if it is too large, so that the consumer
-    /// makes progress.
+    /// Whether no earlier partition has returned records.
     pub is_first: bool,
     /// Whether the byte limit may cut a batch.
     pub may_cut: bool,
@@ -29,30 +29,16 @@ impl Log {
     /// offset after the last one.
     pub(super) fn check_read(
         &mut self,
-        range: Range<Offset>,
+        offsets: Range<Offset>,
         limits: &Limits,
         actual: &Bytes,
     ) -> Verdict<Offset> {
-        let (batches, _) = Batch::readable(actual);
-        let mut available =
-            self.entries.iter_mut().filter(|it| range.contains(&it.header.last_offset()));
-        let (mut size, mut next) = (0, range.start);
-        for batch in &batches {
-            let beyond = || {
-                Rejection::Wrong(format!(
-                    "Fetch: returned a batch outside {range:?}: {:?}",
-                    batch.header()
-                ))
-            };
-            Rc::make_mut(available.next().ok_or_else(beyond)?).observe(batch)?;
-            (size, next) = (size + batch.header().bytes as usize, batch.header().next_offset());
-        }
-        require!(
-            size <= limits.bytes || (limits.is_first && batches.len() == 1),
-            "Fetch: {size} bytes exceed the limit of {}",
-            limits.bytes
-        );
-        let following = available.next();
+        let (returned, end) = (&Batch::readable(actual), offsets.end);
+        let size = self.observe(&returned.0)?;
+        let (max_bytes, may_be_first) = (limits.bytes, limits.is_first);
+        let read = Read { offsets, max_bytes, may_be_first, returned, aborted: None };
+        let next = self.idle(0).check_read(&read)?;
+        let following = self.at(next).filter(|it| it.header.last_offset() < end);
         let is_cut =
             limits.may_cut && following.is_some() && size > 0 && actual.len() == limits.bytes;
         require!(
@@ -74,20 +60,32 @@ impl Log {
     /// Checks that `actual` consists of batches of the log, in their order. Returns the offsets of
     /// each.
     pub(crate) fn check_batches(&mut self, actual: &Bytes) -> Verdict<Vec<Range<Offset>>> {
-        let batches = Batch::readable(actual).0;
-        let mut entries = self.entries.iter_mut();
-        require!(
-            batches.iter().map(|it| it.header().bytes as usize).sum::<usize>() == actual.len(),
-            "Fetch: invalid or partial batch"
-        );
-        for batch in &batches {
-            let entry = entries.find(|it| it.header.base_offset == batch.header().base_offset);
-            Rc::make_mut(entry.ok_or_else(|| {
-                Rejection::Wrong(format!("Fetch: unexpected {:?}", batch.header()))
-            })?)
-            .observe(batch)?;
+        let returned = &Batch::readable(actual);
+        let size = self.observe(&returned.0)?;
+        require!(size == actual.len(), "Fetch: invalid or partial batch");
+        // As in a compacted log, any batches may be skipped.
+        let offsets = Offset::ZERO..self.end();
+        let states =
+            States { starts: Offset::ZERO..=self.start, is_compacted: true, ..self.idle(0) };
+        states.check_read(&Read {
+            offsets,
+            max_bytes: size,
+            may_be_first: true,
+            returned,
+            aborted: None,
+        })?;
+        Ok(returned.0.iter().map(|it| it.header().base_offset..it.header().next_offset()).collect())
+    }
+
+    /// Compares fetched batches with the entries at their offsets. Returns their size.
+    fn observe(&mut self, batches: &[Batch]) -> Verdict<usize> {
+        for batch in batches {
+            let header = batch.header();
+            let entry =
+                self.entries.iter_mut().find(|it| it.header.base_offset == header.base_offset);
+            entry.ok_or_else(|| format!("Fetch: unexpected {header:?}"))?.observe(batch)?;
         }
-        Ok(batches.iter().map(|it| it.header().base_offset..it.header().next_offset()).collect())
+        Ok(batches.iter().map(|it| it.header().bytes as usize).sum())
     }
 
     /// The list must have each aborted transaction that overlaps the range. It may have later ones,
@@ -112,6 +110,7 @@ impl Log {
 impl Entry {
     /// One of the entry's times, or `actual` if the broker's choice is not known yet and may be
     /// that.
+    #[inline]
     pub(super) fn time(&self, own: Timestamp, actual: Timestamp) -> Timestamp {
         if self.is_time_known { own } else { broker_time(own, actual) }
     }
@@ -119,13 +118,11 @@ impl Entry {
     /// Compares the entry with a fetched batch, and learns from it what the broker was free to
     /// choose.
     fn observe(&mut self, batch: &Batch) -> Verdict {
-        let shown = Self::decode(batch).ok_or_else(|| {
-            Rejection::Wrong(format!("Fetch: cannot decode the records of {:?}", batch.header()))
-        })?;
+        let shown = Self::decode(batch)
+            .ok_or_else(|| format!("Fetch: cannot decode the records of {:?}", batch.header()))?;
         if !self.is_time_known {
             self.header.max_timestamp =
                 broker_time(self.header.max_timestamp, shown.header.max_timestamp);
-            self.records.iter_mut().for_each(|it| it.timestamp = self.header.max_timestamp);
             self.marker = self.marker.map(|own| Marker {
                 coordinator_epoch: shown.marker.map_or(0, |it| it.coordinator_epoch.max(0)),
                 ..own
@@ -140,17 +137,12 @@ impl Entry {
             ..self.header
         };
         require!(header == shown.header, "Fetch: expected {header:?}, got {:?}", shown.header);
+        let (marker, actual) = (self.marker, shown.marker);
+        require!(marker == actual, "Fetch: expected {marker:?}, got {actual:?}");
+        let (records, actual) = (self.records(), records_of(batch));
         require!(
-            self.marker == shown.marker,
-            "Fetch: expected {:?}, got {:?}",
-            self.marker,
-            shown.marker
-        );
-        require!(
-            self.marker.is_some() || self.records == shown.records,
-            "Fetch: expected {:?}, got {:?}",
-            self.records,
-            shown.records
+            marker.is_some() || records == actual,
+            "Fetch: expected {records:?}, got {actual:?}"
         );
         *self = Self { may_roll: self.may_roll, ..shown };
         Ok(())

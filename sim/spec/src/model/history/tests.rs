@@ -2,7 +2,7 @@
 
 use super::*;
 use bytes::Bytes;
-use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::{
     consumer_group_heartbeat as heartbeat, fetch, list_offsets as list, offset_commit as commit,
@@ -34,6 +34,10 @@ impl Responder for Node {
     fn leads(&self, _: PartitionId) -> Option<LeaderEpoch> {
         self.0
     }
+
+    fn is_compacted(&self, _: &str) -> bool {
+        false
+    }
 }
 
 fn batch(at: i64, key: impl Into<Bytes>, value: Option<Bytes>) -> Batch {
@@ -51,7 +55,7 @@ fn sent(batches: &[(i64, &'static str)]) -> Option<klamm_protocol::wire::Records
 fn abc() -> Reference {
     let mut model = Reference::default();
     for (at, key) in (0..).zip(["a", "b", "c"]) {
-        model.commit(ID, Owner::Clients, &batch(at, key, None)).unwrap();
+        model.commit(ID, &batch(at, key, None)).unwrap();
     }
     model
 }
@@ -69,14 +73,14 @@ impl Reference {
 
     fn write(&mut self, at: i64, record: &CoordinatorRecord) {
         let (key, value) = record.encode();
-        self.commit(ID, Owner::Coordinator, &batch(at, key, value)).unwrap();
+        self.commit_to_groups(ID, &batch(at, key, value)).unwrap();
     }
 }
 
 #[test]
 fn a_log_grows_at_its_end() {
     assert_eq!(
-        [2, 3, 4].map(|at| abc().commit(ID, Owner::Clients, &batch(at, "d", None)).is_ok()),
+        [2, 3, 4].map(|at| abc().commit(ID, &batch(at, "d", None)).is_ok()),
         [false, true, false]
     );
 }
