@@ -23,12 +23,7 @@ pub(crate) trait Rule: Api {
     /// The caller compares the two in every field of this version, and handles `throttle_time_ms`.
     /// A rule reads `actual` only where the broker has a choice, and must not panic for any value
     /// of it. Changes to the model are discarded unless the response is accepted.
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response>;
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self>;
 
     /// Applies what the request does on arrival, for an API whose response can wait for other
     /// requests.
@@ -64,6 +59,8 @@ pub(crate) struct Call {
     pub after_reload: bool,
 }
 
+/// The allowed response to a request.
+pub(crate) type Expected<R> = Verdict<<R as Api>::Response>;
 pub(crate) type Verdict<T = ()> = Result<T, Rejection>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +113,11 @@ pub(crate) fn order_like<T, K: PartialEq>(expected: &mut [T], actual: &[T], key:
 /// comparison fails later.
 pub(crate) fn entry<T: Clone + Default>(actual: &[T], matches: impl Fn(&T) -> bool) -> T {
     actual.iter().find(|it| matches(it)).cloned().unwrap_or_default()
+}
+
+/// The error code of a result.
+pub(crate) fn code<T>(result: &Result<T, ErrorCode>) -> ErrorCode {
+    result.as_ref().err().copied().unwrap_or_default()
 }
 
 /// Fails a request with this error unless the condition holds.

@@ -6,7 +6,7 @@
 
 use super::differences::KafkaDefect;
 use super::log::Log;
-use super::rule::{Call, Rejection, Rule, Verdict, check, message, require};
+use super::rule::{Call, Expected, Rejection, Rule, Verdict, check, message, require};
 use super::{Model, TopicPartition};
 use crate::reads::bytes_of;
 use klamm_protocol::error::ErrorCode;
@@ -166,12 +166,7 @@ impl Model {
 }
 
 impl Rule for ShareFetchRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ShareFetchResponse,
-    ) -> Verdict<ShareFetchResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let shown = actual
             .responses
             .iter()
@@ -234,12 +229,7 @@ impl Rule for ShareFetchRequest {
 }
 
 impl Rule for ShareAcknowledgeRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ShareAcknowledgeResponse,
-    ) -> Verdict<ShareAcknowledgeResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         if model.ignores_share(call) {
             return Ok(actual.clone());
         }
@@ -287,12 +277,7 @@ impl Rule for ShareAcknowledgeRequest {
 
 /// The stored start offset may trail the leader's. The lag may include markers and aborted records.
 impl Rule for DescribeShareGroupOffsetsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeShareGroupOffsetsResponse,
-    ) -> Verdict<DescribeShareGroupOffsetsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         if model.ignores_share(call) {
             return Ok(actual.clone());
         }

@@ -5,7 +5,7 @@
 
 use super::{Checked, code, nth};
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, message, order_like};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::create_acls::*;
 use klamm_protocol::wire::api::delete_acls::*;
@@ -155,12 +155,7 @@ fn check_host(model: &Model, host: &str) -> Result<(), ErrorCode> {
 }
 
 impl Rule for CreateAclsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &CreateAclsResponse,
-    ) -> Verdict<CreateAclsResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut results = Vec::new();
         for it in self.creations.clone() {
             let is_valid = it.principal.contains(':')
@@ -190,12 +185,7 @@ impl Rule for CreateAclsRequest {
 }
 
 impl Rule for DeleteAclsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &DeleteAclsResponse,
-    ) -> Verdict<DeleteAclsResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let error_code = code(&check_authorizer(model));
         let mut filter_results = Vec::new();
         // An ACL is listed for every filter that matches it.
@@ -234,12 +224,7 @@ impl Rule for DeleteAclsRequest {
 }
 
 impl Rule for DescribeAclsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &DescribeAclsResponse,
-    ) -> Verdict<DescribeAclsResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let filter = DeleteAclsFilter {
             resource_type_filter: self.resource_type_filter,
             resource_name_filter: self.resource_name_filter.clone(),

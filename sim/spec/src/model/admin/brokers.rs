@@ -3,7 +3,7 @@
 
 use super::acls::CLUSTER_OPERATIONS;
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, entry, message, one_of, order_like};
+use crate::model::rule::{Call, Expected, Rule, entry, message, one_of, order_like};
 use klamm_protocol::ApiKey;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -43,12 +43,7 @@ pub(super) fn controller(
 }
 
 impl Rule for ApiVersionsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ApiVersionsResponse,
-    ) -> Verdict<ApiVersionsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let is_valid = |text: &str| {
             let is_legal = text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
             is_legal && !text.is_empty() && text.trim_matches(['.', '-']) == text
@@ -92,12 +87,7 @@ impl Rule for ApiVersionsRequest {
 }
 
 impl Rule for DescribeClusterRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeClusterResponse,
-    ) -> Verdict<DescribeClusterResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let error_code = match self.endpoint_type {
             1 => ErrorCode::NONE,
             2 => ErrorCode::MISMATCHED_ENDPOINT_TYPE,

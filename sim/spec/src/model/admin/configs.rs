@@ -5,7 +5,7 @@ use super::{Checked, Operation, check_topic_name, code, distinct, nth};
 use crate::model::Model;
 use crate::model::cluster::MIN_ISR;
 use crate::model::differences::Difference;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, message, order_like};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::alter_configs::{
     self as legacy, AlterConfigsRequest, AlterConfigsResponse,
@@ -32,12 +32,7 @@ pub(super) const TOPIC_SOURCE: i8 = 1;
 pub(crate) const DEFAULT_SOURCE: i8 = 5;
 
 impl Rule for DescribeConfigsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeConfigsResponse,
-    ) -> Verdict<DescribeConfigsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         // One unknown type fails the whole request.
         let types = check(
             self.resources.iter().all(|it| RESOURCE_TYPES.contains(&it.resource_type)),
@@ -204,12 +199,7 @@ fn alter(
 }
 
 impl Rule for IncrementalAlterConfigsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut responses = Vec::new();
         for (it, error_code) in self.resources.iter().zip(alter(model, self, Base::Current)) {
             let resource_type = it.resource_type;
@@ -233,12 +223,7 @@ impl Rule for IncrementalAlterConfigsRequest {
 }
 
 impl Rule for AlterConfigsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &AlterConfigsResponse,
-    ) -> Verdict<AlterConfigsResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let set = |legacy::AlterableConfig { name, value }| AlterableConfig {
             name,
             config_operation: SET,
@@ -280,12 +265,7 @@ impl Rule for AlterConfigsRequest {
 }
 
 impl Rule for ListConfigResourcesRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         if !self.resource_types.iter().all(|it| RESOURCE_TYPES.contains(it)) {
             return Ok(ListConfigResourcesResponse {
                 error_code: ErrorCode::UNSUPPORTED_VERSION,

@@ -3,7 +3,9 @@
 
 use super::{Checked, code};
 use crate::model::differences::Difference;
-use crate::model::rule::{Call, Rejection, Rule, Verdict, check, entry, order_like, require};
+use crate::model::rule::{
+    Call, Expected, Rejection, Rule, Verdict, check, entry, order_like, require,
+};
 use crate::model::{Model, Partition, TopicPartition};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
@@ -11,12 +13,7 @@ use klamm_protocol::wire::api::alter_replica_log_dirs::*;
 use klamm_protocol::wire::api::describe_log_dirs::*;
 
 impl Rule for DescribeLogDirsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeLogDirsResponse,
-    ) -> Verdict<DescribeLogDirsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         require!(
             !actual.results.is_empty(),
             "DescribeLogDirs lists no directory (error code {})",
@@ -128,12 +125,7 @@ fn locate(
 
 /// The broker's directories must have been described before, and a topic may be listed only once.
 impl Rule for AlterReplicaLogDirsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut results = Vec::new();
         for dir in &self.dirs {
             for topic in &dir.topics {

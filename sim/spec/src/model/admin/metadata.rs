@@ -4,7 +4,7 @@ use super::acls::CLUSTER_OPERATIONS;
 use super::placement::{observe, subset};
 use super::{Checked, Operation, Resource, brokers, check_topic_name, code, topics};
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, entry, order_like, require};
+use crate::model::rule::{Call, Expected, Rule, Verdict, entry, order_like, require};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_protocol::wire::api::describe_topic_partitions::*;
@@ -33,12 +33,7 @@ fn refused(error_code: ErrorCode, name: Option<String>, topic_id: Uuid) -> Metad
 }
 
 impl Rule for MetadataRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &MetadataResponse,
-    ) -> Verdict<MetadataResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let requested = self.topics.as_deref().unwrap_or_default();
         let ids: BTreeSet<_> =
             requested.iter().map(|it| it.topic_id).filter(|id| *id != Uuid::ZERO).collect();
@@ -163,12 +158,7 @@ fn describe(
 /// The request must name its topics: the pages of a full listing depend on topics that the model
 /// does not know.
 impl Rule for DescribeTopicPartitionsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let empty = |error_code, name: &String| DescribeTopicPartitionsResponseTopic {
             error_code,
             name: Some(name.clone()),

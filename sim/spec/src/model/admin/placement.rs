@@ -2,7 +2,7 @@
 
 use super::{Checked, code, distinct, nth};
 use crate::model::rule::{
-    Call, Rejection, Rule, Verdict, check, message, one_of, order_like, require,
+    Call, Expected, Rejection, Rule, Verdict, check, message, one_of, order_like, require,
 };
 use crate::model::{Model, Partition, TopicPartition};
 use klamm_protocol::error::ErrorCode;
@@ -185,12 +185,7 @@ pub(super) fn observe(
 }
 
 impl Rule for ElectLeadersRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ElectLeadersResponse,
-    ) -> Verdict<ElectLeadersResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let valid =
             check([PREFERRED, UNCLEAN].contains(&self.election_type), ErrorCode::INVALID_REQUEST);
         let mut results = Vec::new();
@@ -251,12 +246,7 @@ fn elect(
 
 /// A sequence waits for each reassignment to complete, so there is never one to cancel.
 impl Rule for AlterPartitionReassignmentsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut reassign = |topic: &String, target: &ReassignablePartition| {
             let key = (topic.clone(), target.partition_index);
             let current = &model
@@ -309,12 +299,7 @@ impl Rule for AlterPartitionReassignmentsRequest {
 }
 
 impl Rule for ListPartitionReassignmentsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let ongoing = |name: &String, shown: &OngoingPartitionReassignment| {
             let partition_index = shown.partition_index;
             let Change::Reassigned(target) =

@@ -3,7 +3,7 @@
 
 use super::{Checked, code, distinct};
 use crate::model::Model;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, message, order_like};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::alter_client_quotas::*;
 use klamm_protocol::wire::api::describe_client_quotas::{
@@ -52,12 +52,7 @@ fn is_valid(change: &EntryData) -> bool {
 }
 
 impl Rule for AlterClientQuotasRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &AlterClientQuotasResponse,
-    ) -> Verdict<AlterClientQuotasResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut entries = Vec::new();
         for (change, is_unique) in distinct(&self.entries, |it| entity(&it.entity)) {
             let key = entity(&change.entity);
@@ -112,12 +107,7 @@ fn check_filter(components: &[ComponentData]) -> Checked {
 }
 
 impl Rule for DescribeClientQuotasRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &Self::Response,
-    ) -> Verdict<Self::Response> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let matches = |key: &Entity| {
             let has = |it: &ComponentData| {
                 key.get(&it.entity_type)

@@ -4,7 +4,9 @@ use super::configs::{DEFAULT_SOURCE, TOPIC_SOURCE};
 use super::placement::{Change, check_replicas};
 use super::topic_config::{Overrides, add_default_min_isr, validate};
 use super::{Checked, Operation, Resource, check_topic_name, code, distinct};
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like, require};
+use crate::model::rule::{
+    Call, Expected, Rule, Verdict, check, entry, message, order_like, require,
+};
 use crate::model::{Model, Partition, Topic};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, Uuid};
@@ -13,12 +15,7 @@ use klamm_protocol::wire::api::create_topics::*;
 use klamm_protocol::wire::api::delete_topics::*;
 
 impl Rule for CreateTopicsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &CreateTopicsResponse,
-    ) -> Verdict<CreateTopicsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut topics = Vec::new();
         for (topic, is_unique) in distinct(&self.topics, |it| &it.name) {
             let shown = entry(&actual.topics, |it| it.name == topic.name);
@@ -199,12 +196,7 @@ fn add_partitions(model: &mut Model, name: &str, added: Vec<Change>) {
 }
 
 impl Rule for CreatePartitionsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &CreatePartitionsResponse,
-    ) -> Verdict<CreatePartitionsResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut results = Vec::new();
         for (topic, is_unique) in distinct(&self.topics, |it| &it.name) {
             let planned = check(is_unique, ErrorCode::INVALID_REQUEST)
@@ -253,12 +245,7 @@ fn plan_growth(model: &Model, topic: &CreatePartitionsTopic) -> Checked<Vec<Chan
 }
 
 impl Rule for DeleteTopicsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        _: &Call,
-        actual: &DeleteTopicsResponse,
-    ) -> Verdict<DeleteTopicsResponse> {
+    fn expect(&self, model: &mut Model, _: &Call, actual: &Self::Response) -> Expected<Self> {
         let by_name =
             |name: &String| DeleteTopicState { name: Some(name.clone()), topic_id: Uuid::ZERO };
         let by_id = |topic_id| DeleteTopicState { name: None, topic_id };

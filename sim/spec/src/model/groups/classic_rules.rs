@@ -6,7 +6,7 @@ use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{
-    Call, Rejection, Rule, Verdict, check, entry, message, one_of, order_like,
+    Call, Expected, Rejection, Rule, Verdict, check, entry, message, one_of, order_like,
 };
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::describe_groups::{
@@ -41,12 +41,7 @@ impl Rule for JoinGroupRequest {
         model.groups.replies.extend(reply.map(|it| (call.id, it)));
     }
 
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &JoinGroupResponse,
-    ) -> Verdict<JoinGroupResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let protocol_name = (call.version < 7).then(String::new);
         let refusal = |error_code, member_id| {
             Ok(JoinGroupResponse { error_code, member_id, protocol_name, ..Default::default() })
@@ -220,12 +215,7 @@ impl Rule for SyncGroupRequest {
         }
     }
 
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        _: &SyncGroupResponse,
-    ) -> Verdict<SyncGroupResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, _: &Self::Response) -> Expected<Self> {
         let protocol_type = self.protocol_type.clone();
         let protocol_name = self.protocol_name.clone();
         match model.groups.replies.remove(&call.id) {
@@ -246,12 +236,7 @@ impl Rule for SyncGroupRequest {
 }
 
 impl Rule for HeartbeatRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        _: &HeartbeatResponse,
-    ) -> Verdict<HeartbeatResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, _: &Self::Response) -> Expected<Self> {
         let result = admit_member(model, &self.group_id, call).and_then(|()| {
             let group =
                 model.groups.classic.get(&self.group_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
@@ -272,12 +257,7 @@ fn admit_member(model: &mut Model, id: &str, call: &Call) -> Result<(), ErrorCod
 }
 
 impl Rule for LeaveGroupRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        _: &LeaveGroupResponse,
-    ) -> Verdict<LeaveGroupResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, _: &Self::Response) -> Expected<Self> {
         if let Err(error_code) = model.admit_to_group(Operation::Read, &self.group_id, call) {
             return Ok(LeaveGroupResponse { error_code, ..Default::default() });
         }
@@ -324,12 +304,7 @@ impl Model {
 }
 
 impl Rule for DescribeGroupsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeGroupsResponse,
-    ) -> Verdict<DescribeGroupsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut groups = Vec::new();
         for id in &self.groups {
             let actual = entry(&actual.groups, |it| it.group_id == *id);

@@ -10,7 +10,9 @@ use super::{Unspecified, client_host, most_voted};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::{Difference, KafkaDefect};
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, one_of, order_like, require};
+use crate::model::rule::{
+    Call, Expected, Rule, Verdict, check, entry, message, one_of, order_like, require,
+};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Uuid;
 use klamm_protocol::wire::api::consumer_group_describe::{
@@ -38,12 +40,7 @@ pub(super) struct Heartbeat {
 }
 
 impl Rule for ConsumerGroupHeartbeatRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ConsumerGroupHeartbeatResponse,
-    ) -> Verdict<ConsumerGroupHeartbeatResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let result = validate(self, model, call).and_then(|()| {
             let mut group = find_group(self, model)?;
             let response = if self.member_epoch < JOIN {
@@ -336,12 +333,7 @@ fn reconcile(
 }
 
 impl Rule for ConsumerGroupDescribeRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ConsumerGroupDescribeResponse,
-    ) -> Verdict<ConsumerGroupDescribeResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut groups = Vec::new();
         for id in &self.group_ids {
             let actual = entry(&actual.groups, |it| it.group_id == *id);

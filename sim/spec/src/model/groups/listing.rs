@@ -4,7 +4,7 @@ use super::classic::CONSUMER;
 use super::code;
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, message, order_like};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::wire::api::delete_groups::{
@@ -17,12 +17,7 @@ use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListGroupsRespon
 use std::collections::BTreeSet;
 
 impl Rule for FindCoordinatorRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &FindCoordinatorResponse,
-    ) -> Verdict<FindCoordinatorResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         if call.version < 4 {
             let Coordinator { node_id, host, port, error_code, .. } =
                 coordinator(model, call, self.key_type, &self.key, actual.node_id);
@@ -92,12 +87,7 @@ fn coordinator(
 
 /// The client may describe the cluster, so the ACLs of groups hide nothing.
 impl Rule for ListGroupsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ListGroupsResponse,
-    ) -> Verdict<ListGroupsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut groups: Vec<_> =
             actual.groups.iter().filter(|it| !model.owns(&it.group_id)).cloned().collect();
         let mut list = |id: &String, protocol_type: &str, group_state: String, group_type: &str| {
@@ -130,12 +120,7 @@ impl Rule for ListGroupsRequest {
 }
 
 impl Rule for DeleteGroupsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DeleteGroupsResponse,
-    ) -> Verdict<DeleteGroupsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut results = Vec::new();
         for id in BTreeSet::from_iter(&self.groups_names) {
             let result = model

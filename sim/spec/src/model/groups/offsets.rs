@@ -5,7 +5,7 @@ use super::{Unspecified, code};
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::Difference;
 use crate::model::register::{IDLE, Register};
-use crate::model::rule::{Call, Rule, Verdict, check, entry, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, order_like};
 use crate::model::{Model, TopicPartition};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Uuid};
@@ -81,12 +81,7 @@ fn readable(
 }
 
 impl Rule for OffsetCommitRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &OffsetCommitResponse,
-    ) -> Verdict<OffsetCommitResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut errors = commit(self, None, model, call).into_iter();
         let mut topics = Vec::new();
         for OffsetCommitRequestTopic { name, topic_id, partitions } in self.topics.iter().cloned() {
@@ -107,12 +102,7 @@ impl Rule for OffsetCommitRequest {
 }
 
 impl Rule for TxnOffsetCommitRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &TxnOffsetCommitResponse,
-    ) -> Verdict<TxnOffsetCommitResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut errors =
             commit(&without_transaction(self.clone()), Some(self), model, call).into_iter();
         let mut topics = Vec::new();
@@ -288,12 +278,7 @@ fn check_committer(
 }
 
 impl Rule for OffsetDeleteRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &OffsetDeleteResponse,
-    ) -> Verdict<OffsetDeleteResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let id = &self.group_id;
         let classic = model.groups.classic.get(id);
         let consumer = model.groups.consumer.get(id);
@@ -336,12 +321,7 @@ impl Rule for OffsetDeleteRequest {
 }
 
 impl Rule for OffsetFetchRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &OffsetFetchResponse,
-    ) -> Verdict<OffsetFetchResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         if call.version < 8 {
             return Ok(fetch_single_group(self, model, call, actual));
         }

@@ -6,7 +6,7 @@ use super::session::{Cached, Key, Session};
 use crate::model::Model;
 use crate::model::admin::Operation;
 use crate::model::differences::{Difference, KafkaDefect};
-use crate::model::rule::{Call, Rejection, Rule, Verdict, check, order_like, require};
+use crate::model::rule::{Call, Expected, Rejection, Rule, Verdict, check, order_like, require};
 use crate::reads::{self, bytes_of, with_topics};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
@@ -286,12 +286,7 @@ impl Reads {
 }
 
 impl Rule for FetchRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &FetchResponse,
-    ) -> Verdict<FetchResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         if model.cluster.has_quotas
             && actual.throttle_time_ms > 0
             && actual.responses.is_empty()

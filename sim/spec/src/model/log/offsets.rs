@@ -5,7 +5,7 @@ use super::{NO_EPOCH, States};
 use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::KafkaDefect;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, one_of, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, one_of, order_like};
 use crate::reads::{EARLIEST, LATEST, MAX_TIMESTAMP};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
@@ -90,12 +90,7 @@ fn list_offset(
 }
 
 impl Rule for ListOffsetsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ListOffsetsResponse,
-    ) -> Verdict<ListOffsetsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut topics = Vec::new();
         for topic in &self.topics {
             let shown = entry(&actual.topics, |it| it.name == topic.name).partitions;
@@ -125,12 +120,7 @@ impl Rule for ListOffsetsRequest {
 }
 
 impl Rule for OffsetForLeaderEpochRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &OffsetForLeaderEpochResponse,
-    ) -> Verdict<OffsetForLeaderEpochResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut topics = Vec::new();
         for topic in &self.topics {
             let mut partitions = Vec::new();
@@ -192,12 +182,7 @@ fn delete_records(
 }
 
 impl Rule for DeleteRecordsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DeleteRecordsResponse,
-    ) -> Verdict<DeleteRecordsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut topics = Vec::new();
         for topic in &self.topics {
             let mut partitions = Vec::new();

@@ -5,7 +5,7 @@ use crate::model::Model;
 use crate::model::admin::{Operation, Resource};
 use crate::model::differences::{Difference, KafkaDefect};
 use crate::model::rule::{
-    CLOCK_SKEW_MS, Call, Rule, Verdict, broker_time, check, entry, message, one_of, order_like,
+    CLOCK_SKEW_MS, Call, Expected, Rule, broker_time, check, entry, message, one_of, order_like,
 };
 use crate::model::transactions::Enlistment;
 use crate::reads::bytes_of;
@@ -65,12 +65,7 @@ fn leader_hint(
 }
 
 impl Rule for ProduceRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ProduceResponse,
-    ) -> Verdict<ProduceResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let is_authorized = is_authorized(self, model);
         let races_with_markers =
             self.transactional_id.as_ref().is_some_and(|id| model.has_markers_in_flight(id));

@@ -3,7 +3,7 @@
 use super::{Entry, Log, NO_EPOCH};
 use crate::model::admin::Operation;
 use crate::model::differences::Difference;
-use crate::model::rule::{Call, Rule, Verdict, check, entry, message, one_of, order_like};
+use crate::model::rule::{Call, Expected, Rule, check, entry, message, one_of, order_like};
 use crate::model::{Model, Partition};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId, Sequence};
@@ -216,12 +216,7 @@ impl Partition {
 }
 
 impl Rule for DescribeProducersRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeProducersResponse,
-    ) -> Verdict<DescribeProducersResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut topics = Vec::new();
         for topic in &self.topics {
             let shown = entry(&actual.topics, |it| it.name == topic.name).partitions;

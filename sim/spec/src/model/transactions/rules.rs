@@ -6,7 +6,7 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::cluster::OFFSETS_TOPIC;
 use crate::model::differences::Difference;
 use crate::model::rule::{
-    Call, Rejection, Rule, Verdict, broker_time, check, entry, order_like, require,
+    Call, Expected, Rejection, Rule, broker_time, check, entry, order_like, require,
 };
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::add_offsets_to_txn::{
@@ -44,12 +44,7 @@ fn error_in(call: &Call, fenced_from: i16, error: Option<ErrorCode>) -> ErrorCod
 }
 
 impl Rule for InitProducerIdRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &InitProducerIdResponse,
-    ) -> Verdict<InitProducerIdResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let id = self.transactional_id.as_deref().unwrap_or("");
         let known = &model.transactions;
         model.excuse_markers(id, actual.error_code)?;
@@ -80,12 +75,7 @@ impl Rule for InitProducerIdRequest {
 
 /// Up to version 3. Later versions are sent between brokers.
 impl Rule for AddPartitionsToTxnRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &AddPartitionsToTxnResponse,
-    ) -> Verdict<AddPartitionsToTxnResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let id = &self.v3_and_below_transactional_id;
         let shown = &actual.results_by_topic_v3_and_below;
         shown
@@ -153,12 +143,7 @@ impl Rule for AddPartitionsToTxnRequest {
 }
 
 impl Rule for AddOffsetsToTxnRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &AddOffsetsToTxnResponse,
-    ) -> Verdict<AddOffsetsToTxnResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let id = &self.transactional_id;
         let partition = (OFFSETS_TOPIC.to_owned(), model.cluster.offsets_partition(&self.group_id));
         model.excuse_markers(id, actual.error_code)?;
@@ -180,12 +165,7 @@ impl Rule for AddOffsetsToTxnRequest {
 }
 
 impl Rule for EndTxnRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &EndTxnResponse,
-    ) -> Verdict<EndTxnResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         model.excuse_markers(&self.transactional_id, actual.error_code)?;
         let result = model.end_transaction(
             &self.transactional_id,
@@ -243,12 +223,7 @@ fn describe(
 }
 
 impl Rule for DescribeTransactionsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &DescribeTransactionsResponse,
-    ) -> Verdict<DescribeTransactionsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut transaction_states = Vec::new();
         for id in &self.transactional_ids {
             let shown = entry(&actual.transaction_states, |it| it.transactional_id == *id);
@@ -274,12 +249,7 @@ impl Rule for DescribeTransactionsRequest {
 /// For a pattern that is a literal with an optional `.*` at its end, and a duration that is longer
 /// than a sequence.
 impl Rule for ListTransactionsRequest {
-    fn expect(
-        &self,
-        model: &mut Model,
-        call: &Call,
-        actual: &ListTransactionsResponse,
-    ) -> Verdict<ListTransactionsResponse> {
+    fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
         let mut listed: Vec<_> = actual
             .transaction_states
             .iter()
