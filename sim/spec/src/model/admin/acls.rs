@@ -136,7 +136,7 @@ impl Model {
             .sum()
     }
 
-    pub(super) fn check_topic_acl(&self, operation: Operation, topic: &str) -> Checked {
+    pub(crate) fn check_topic_acl(&self, operation: Operation, topic: &str) -> Checked {
         check(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)
     }
 }

@@ -18,7 +18,7 @@ mod topics;
 pub(crate) use acls::{Operation, Resource};
 
 use super::TopicPartition;
-use super::rule::check;
+use super::rule::{check, code};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Uuid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,10 +42,6 @@ pub(crate) struct Admin {
 
 /// The result for one entry of a request.
 type Checked<T = ()> = Result<T, ErrorCode>;
-
-fn code<T>(result: &Checked<T>) -> ErrorCode {
-    result.as_ref().err().copied().unwrap_or(ErrorCode::NONE)
-}
 
 /// The first entry with each key, and whether it is the only one.
 fn distinct<'a, T, K: PartialEq>(entries: &'a [T], key: impl Fn(&'a T) -> K) -> Vec<(&'a T, bool)> {

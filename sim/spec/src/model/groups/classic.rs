@@ -227,7 +227,7 @@ impl ClassicGroup {
     ) -> Vec<ErrorCode> {
         let errors: Vec<_> = members
             .iter()
-            .map(|it| super::code(self.remove(&it.member_id, &it.group_instance_id, replies)))
+            .map(|it| super::code(&self.remove(&it.member_id, &it.group_instance_id, replies)))
             .collect();
         if errors.contains(&ErrorCode::NONE) && self.state != State::Empty {
             self.prepare_rebalance(replies);

@@ -243,7 +243,7 @@ impl Rule for HeartbeatRequest {
             group.find_current(&self.member_id, &self.group_instance_id, self.generation_id)?;
             check(group.state != State::PreparingRebalance, ErrorCode::REBALANCE_IN_PROGRESS)
         });
-        Ok(HeartbeatResponse { error_code: code(result), ..Default::default() })
+        Ok(HeartbeatResponse { error_code: code(&result), ..Default::default() })
     }
 }
 
@@ -318,7 +318,7 @@ impl Rule for DescribeGroupsRequest {
                 (Err(error_code), _) => DescribedGroup { error_code, ..Default::default() },
                 (Ok(()), Some(group)) => describe(group, &model.cluster.client_id, &actual),
                 (Ok(()), None) => {
-                    let error_code = code(check(call.version < 6, ErrorCode::GROUP_ID_NOT_FOUND));
+                    let error_code = code(&check(call.version < 6, ErrorCode::GROUP_ID_NOT_FOUND));
                     DescribedGroup { error_code, group_state: "Dead".into(), ..Default::default() }
                 }
             };

@@ -139,7 +139,7 @@ impl ConsumerGroup {
                 .static_member(group_instance_id)
                 .filter(|_| member_id.is_empty())
                 .unwrap_or_else(|| member_id.clone());
-            errors.push(code(self.find(&id, group_instance_id).map(|_| leaving.push(id))));
+            errors.push(code(&self.find(&id, group_instance_id).map(|_| leaving.push(id))));
         }
         if !leaving.is_empty() {
             self.remove(&leaving, metadata);

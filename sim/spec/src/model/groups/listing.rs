@@ -132,7 +132,7 @@ impl Rule for DeleteGroupsRequest {
             }
             results.push(DeletableGroupResult {
                 group_id: id.clone(),
-                error_code: code(result),
+                error_code: code(&result),
                 ..Default::default()
             });
         }

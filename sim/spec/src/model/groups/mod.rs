@@ -11,7 +11,7 @@ mod tests;
 
 use super::Model;
 use super::admin::{Operation, Resource};
-use super::rule::{Call, check};
+use super::rule::{Call, check, code};
 use classic::{ClassicGroup, Replies, State};
 use consumer::ConsumerGroup;
 use klamm_protocol::error::ErrorCode;
@@ -166,10 +166,6 @@ impl Model {
     fn group_operations(&self, id: &str, are_requested: bool) -> i32 {
         if are_requested { self.authorized_operations(Resource::Group, id) } else { i32::MIN }
     }
-}
-
-fn code<T>(result: Result<T, ErrorCode>) -> ErrorCode {
-    result.err().unwrap_or(ErrorCode::NONE)
 }
 
 /// The client does not know the address from which the broker sees it, so only the form is checked.

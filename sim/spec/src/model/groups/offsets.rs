@@ -65,62 +65,30 @@ fn resolve<'a>(
     if version >= 10 { model.topic_name(id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID) } else { Ok(name) }
 }
 
-fn readable(
-    model: &Model,
-    topic: &str,
-    index: PartitionIndex,
-) -> Result<TopicPartition, ErrorCode> {
-    check(
-        model.allows(Operation::Read, Resource::Topic, topic),
-        ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-    )?;
-    model
-        .partition(topic, index)
-        .map(|_| (topic.to_owned(), index))
-        .ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
-}
-
 impl Rule for OffsetCommitRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
-        let mut errors = commit(self, None, model, call).into_iter();
-        let mut topics = Vec::new();
-        for OffsetCommitRequestTopic { name, topic_id, partitions } in self.topics.iter().cloned() {
-            let results = partitions.iter().map(|it| it.partition_index).zip(&mut errors);
-            let mut partitions: Vec<_> = results
-                .map(|(partition_index, error_code)| OffsetCommitResponsePartition {
-                    partition_index,
-                    error_code,
-                })
-                .collect();
-            let actual = entry(&actual.topics, |it| it.name == name && it.topic_id == topic_id);
-            order_like(&mut partitions, &actual.partitions, |it| it.partition_index);
-            topics.push(OffsetCommitResponseTopic { name, topic_id, partitions });
-        }
+        let mut topics = commit(self, None, model, call);
         order_like(&mut topics, &actual.topics, |it| (it.name.clone(), it.topic_id));
+        for (topic, actual) in topics.iter_mut().zip(&actual.topics) {
+            order_like(&mut topic.partitions, &actual.partitions, |it| it.partition_index);
+        }
         Ok(OffsetCommitResponse { topics, ..Default::default() })
     }
 }
 
 impl Rule for TxnOffsetCommitRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
-        let mut errors =
-            commit(&without_transaction(self.clone()), Some(self), model, call).into_iter();
         let mut topics = Vec::new();
-        for TxnOffsetCommitRequestTopic { name, topic_id, partitions } in
-            self.topics.iter().cloned()
-        {
-            let results = partitions.iter().map(|it| it.partition_index).zip(&mut errors);
-            let mut partitions: Vec<_> = results
-                .map(|(partition_index, error_code)| TxnOffsetCommitResponsePartition {
-                    partition_index,
-                    error_code,
-                })
-                .collect();
+        let results = commit(&without_transaction(self.clone()), Some(self), model, call);
+        for OffsetCommitResponseTopic { name, topic_id, partitions } in results {
             let actual = entry(&actual.topics, |it| it.name == name && it.topic_id == topic_id);
+            let convert = |OffsetCommitResponsePartition { partition_index, error_code }| {
+                let shown = entry(&actual.partitions, |it| it.partition_index == partition_index);
+                let error_code = model.verification_error(error_code, shown.error_code);
+                TxnOffsetCommitResponsePartition { partition_index, error_code }
+            };
+            let mut partitions: Vec<_> = partitions.into_iter().map(convert).collect();
             order_like(&mut partitions, &actual.partitions, |it| it.partition_index);
-            for (own, shown) in partitions.iter_mut().zip(actual.partitions) {
-                own.error_code = model.verification_error(own.error_code, shown.error_code);
-            }
             topics.push(TxnOffsetCommitResponseTopic { name, topic_id, partitions });
         }
         order_like(&mut topics, &actual.topics, |it| (it.name.clone(), it.topic_id));
@@ -129,18 +97,11 @@ impl Rule for TxnOffsetCommitRequest {
 }
 
 fn without_transaction(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
-    let partition = |TxnOffsetCommitRequestPartition {
-                         partition_index,
-                         committed_offset,
-                         committed_leader_epoch,
-                         committed_metadata,
-                     }| {
-        OffsetCommitRequestPartition {
-            partition_index,
-            committed_offset,
-            committed_leader_epoch,
-            committed_metadata,
-        }
+    let partition = |it: TxnOffsetCommitRequestPartition| OffsetCommitRequestPartition {
+        partition_index: it.partition_index,
+        committed_offset: it.committed_offset,
+        committed_leader_epoch: it.committed_leader_epoch,
+        committed_metadata: it.committed_metadata,
     };
     let topic =
         |TxnOffsetCommitRequestTopic { name, topic_id, partitions }| OffsetCommitRequestTopic {
@@ -148,21 +109,12 @@ fn without_transaction(request: TxnOffsetCommitRequest) -> OffsetCommitRequest {
             topic_id,
             partitions: partitions.into_iter().map(partition).collect(),
         };
-    let TxnOffsetCommitRequest {
-        group_id,
-        generation_id,
-        member_id,
-        group_instance_id,
-        topics,
-        ..
-    } = request;
-    let topics = topics.into_iter().map(topic).collect();
     OffsetCommitRequest {
-        group_id,
-        generation_id_or_member_epoch: generation_id,
-        member_id,
-        group_instance_id,
-        topics,
+        group_id: request.group_id,
+        generation_id_or_member_epoch: request.generation_id,
+        member_id: request.member_id,
+        group_instance_id: request.group_instance_id,
+        topics: request.topics.into_iter().map(topic).collect(),
         ..Default::default()
     }
 }
@@ -172,14 +124,14 @@ fn commit_version(transaction: Option<&TxnOffsetCommitRequest>, call: &Call) -> 
     if transaction.is_some() && call.version >= 6 { 10 } else { call.version }
 }
 
-/// Returns the error of each partition. The broker's own checks precede the coordinator's, which
+/// Returns the result of each partition. The broker's own checks precede the coordinator's, which
 /// fail all remaining partitions.
 fn commit(
     request: &OffsetCommitRequest,
     transaction: Option<&TxnOffsetCommitRequest>,
     model: &mut Model,
     call: &Call,
-) -> Vec<ErrorCode> {
+) -> Vec<OffsetCommitResponseTopic> {
     let may_write = transaction.is_none_or(|it| {
         model.allows(Operation::Write, Resource::TransactionalId, &it.transactional_id)
     });
@@ -189,8 +141,9 @@ fn commit(
     for topic in &request.topics {
         let name = authorized.and(resolve(model, version, &topic.name, topic.topic_id));
         commits.extend(topic.partitions.iter().map(|it| {
+            model.access(Operation::Read, name?, it.partition_index)?;
             Ok(Commit {
-                partition: readable(model, name?, it.partition_index)?,
+                partition: (name?.clone(), it.partition_index),
                 offset: it.committed_offset,
                 leader_epoch: it.committed_leader_epoch,
                 metadata: it.committed_metadata.clone().unwrap_or_default(),
@@ -207,7 +160,18 @@ fn commit(
     } else {
         Ok(())
     };
-    commits.into_iter().map(|it| code(it.and_then(|it| written.and(check_size(&it))))).collect()
+    let mut errors =
+        commits.into_iter().map(|it| code(&it.and_then(|it| written.and(check_size(&it)))));
+    let results = |OffsetCommitRequestTopic { name, topic_id, partitions }| {
+        let result = |(partition_index, error_code)| OffsetCommitResponsePartition {
+            partition_index,
+            error_code,
+        };
+        let indexes = partitions.iter().map(|it| it.partition_index);
+        let partitions = indexes.zip(&mut errors).map(result).collect();
+        OffsetCommitResponseTopic { name, topic_id, partitions }
+    };
+    request.topics.iter().cloned().map(results).collect()
 }
 
 fn write(
@@ -298,14 +262,15 @@ impl Rule for OffsetDeleteRequest {
                 || consumer.is_some_and(|it| it.subscribes_to(name));
             let mut partitions = Vec::new();
             for partition_index in requested.iter().map(|it| it.partition_index) {
-                let result = readable(model, name, partition_index)
+                let result = model
+                    .access(Operation::Read, name, partition_index)
                     .and(check(!is_subscribed, ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC));
                 if let (Ok(()), Some(offsets)) = (result, model.groups.offsets.get_mut(id)) {
                     offsets.remove(&(name.clone(), partition_index));
                 }
                 partitions.push(OffsetDeleteResponsePartition {
                     partition_index,
-                    error_code: code(result),
+                    error_code: code(&result),
                 });
             }
             order_like(
@@ -356,20 +321,12 @@ fn fetch_single_group(
         ..Default::default()
     };
     let fetched = fetch(&group, request.require_stable, model, call);
-    let partition = |OffsetFetchResponsePartitions {
-                         partition_index,
-                         committed_offset,
-                         committed_leader_epoch,
-                         metadata,
-                         error_code,
-                     }| {
-        OffsetFetchResponsePartition {
-            partition_index,
-            committed_offset,
-            committed_leader_epoch,
-            metadata,
-            error_code,
-        }
+    let partition = |it: OffsetFetchResponsePartitions| OffsetFetchResponsePartition {
+        partition_index: it.partition_index,
+        committed_offset: it.committed_offset,
+        committed_leader_epoch: it.committed_leader_epoch,
+        metadata: it.metadata,
+        error_code: it.error_code,
     };
     let mut topics = Vec::new();
     for OffsetFetchResponseTopics { name, partitions, .. } in fetched.topics {
@@ -409,10 +366,7 @@ fn fetch(
     for topic in request.topics.clone().unwrap_or_else(|| committed_topics(offsets, model, call)) {
         let look_up = |index| {
             let name = admitted.and(resolve(model, call.version, &topic.name, topic.topic_id))?;
-            check(
-                model.allows(Operation::Describe, Resource::Topic, name),
-                ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-            )?;
+            model.check_topic_acl(Operation::Describe, name)?;
             let Some(offset) = offsets.get(&(name.clone(), index)) else { return Ok(None) };
             let may_skip = model.differs(Difference::SupersededOffsetIsStable);
             let is_settled = offset.pending.iter().all(|it| it.is_superseded && may_skip);
@@ -476,6 +430,6 @@ fn fetched(
         committed_offset: commit.map_or(Offset::UNKNOWN, |it| it.offset),
         committed_leader_epoch: commit.map_or(LeaderEpoch(-1), |it| it.leader_epoch),
         metadata: Some(commit.map(|it| it.metadata.clone()).unwrap_or_default()),
-        error_code: code(result),
+        error_code: code(&result),
     }
 }

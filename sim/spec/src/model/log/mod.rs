@@ -16,7 +16,7 @@ pub(crate) use fetch::LONG_POLL_MS;
 pub(crate) use session::{Session, Sessions};
 pub(crate) use states::{Read, States};
 
-use super::admin::{Operation, Resource};
+use super::admin::Operation;
 use super::differences::Difference;
 use super::register::{IDLE, Moment};
 use super::rule::{Call, check, require};
@@ -216,10 +216,7 @@ impl Model {
         topic: &str,
         index: PartitionIndex,
     ) -> Result<&Partition, ErrorCode> {
-        check(
-            self.allows(operation, Resource::Topic, topic),
-            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-        )?;
+        self.check_topic_acl(operation, topic)?;
         self.partition(topic, index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)
     }
 

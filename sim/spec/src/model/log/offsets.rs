@@ -3,7 +3,7 @@
 use super::states::{Found, NOT_FOUND};
 use super::{NO_EPOCH, States};
 use crate::model::Model;
-use crate::model::admin::{Operation, Resource};
+use crate::model::admin::Operation;
 use crate::model::differences::KafkaDefect;
 use crate::model::rule::{Call, Expected, Rule, check, entry, one_of, order_like};
 use crate::reads::{EARLIEST, LATEST, MAX_TIMESTAMP};
@@ -38,10 +38,7 @@ fn list_offset(
 ) -> Result<(Found, LeaderEpoch), ErrorCode> {
     let actual = (shown.offset, shown.timestamp);
     let (index, target) = (wanted.partition_index, wanted.timestamp.0);
-    check(
-        model.allows(Operation::Describe, Resource::Topic, &topic.name),
-        ErrorCode::TOPIC_AUTHORIZATION_FAILED,
-    )?;
+    model.check_topic_acl(Operation::Describe, &topic.name)?;
     check(
         topic.partitions.iter().filter(|it| it.partition_index == index).count() == 1,
         ErrorCode::INVALID_REQUEST,
