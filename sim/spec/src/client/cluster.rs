@@ -1,8 +1,10 @@
 //! Reads the cluster's facts, and waits for metadata changes to reach every broker.
 
 use super::{Client, FAULT_POLL, Failure, NAMESPACE, Outcome, To};
+use crate::model::admin::configs::{BROKER, GROUP, TOPIC, TOPIC_SOURCE};
 use crate::model::cluster::{Cluster, Configs, MIN_ISR, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::model::{Partition, TopicPartition};
+use crate::reads::with_topics;
 use klamm_protocol::ApiKey;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
@@ -27,14 +29,11 @@ use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::rc::Rc;
 
-const TOPIC_RESOURCE: i8 = 2;
-const BROKER_RESOURCE: i8 = 4;
-pub(crate) const GROUP_RESOURCE: i8 = 32;
 const CLUSTER_ACTION_BIT: i32 = 1 << 9;
 /// The config of the barrier topic that counts the barriers.
 const COUNTER: &str = "delete.retention.ms";
 
-fn succeeded(error: ErrorCode, action: &str) -> Outcome {
+pub(crate) fn succeeded(error: ErrorCode, action: &str) -> Outcome {
     if error.is_none() {
         Ok(())
     } else {
@@ -42,7 +41,7 @@ fn succeeded(error: ErrorCode, action: &str) -> Outcome {
     }
 }
 
-fn metadata_request(names: Vec<String>) -> MetadataRequest {
+pub(crate) fn metadata_request(names: Vec<String>) -> MetadataRequest {
     let topics = names
         .into_iter()
         .map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() })
@@ -52,7 +51,6 @@ fn metadata_request(names: Vec<String>) -> MetadataRequest {
 
 /// Replaces a topic's own `min.insync.replicas` by the value below it. Returns whether it had one.
 fn remove_own_min_isr(configs: &mut Configs) -> bool {
-    const TOPIC_SOURCE: i8 = 1;
     let Some(config) = configs.get_mut(MIN_ISR).filter(|it| it.config_source == TOPIC_SOURCE)
     else {
         return false;
@@ -88,18 +86,12 @@ impl Client<'_> {
             replication_factor: -1,
             ..Default::default()
         };
-        let created = self
-            .unchecked(
-                To::Any,
-                4,
-                CreateTopicsRequest { topics: vec![topic], ..Default::default() },
-            )
-            .await?;
+        let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+        let created = self.unchecked(To::Any, 4, request).await?;
         created.topics.iter().try_for_each(|it| succeeded(it.error_code, "create a topic"))?;
         let first = self.brokers()[0];
-        let broker_configs = self.configs(first, BROKER_RESOURCE, first.to_string(), None).await?;
-        let mut topic_defaults =
-            self.configs(first, TOPIC_RESOURCE, self.barrier_topic(), None).await?;
+        let broker_configs = self.configs(first, BROKER, first.to_string(), None).await?;
+        let mut topic_defaults = self.configs(first, TOPIC, self.barrier_topic(), None).await?;
         let needs_majority = remove_own_min_isr(&mut topic_defaults);
         // A broker that has just started may not know the finalized features yet. One that knows
         // the new topic does.
@@ -129,13 +121,9 @@ impl Client<'_> {
     pub(crate) async fn lengthen_sessions(&mut self, groups: &[&str]) -> Outcome {
         let longest = self.model().cluster.number("group.consumer.max.session.timeout.ms", 60_000);
         for group in groups {
-            self.configure(
-                GROUP_RESOURCE,
-                format!("{}{group}", self.model().prefix),
-                "consumer.session.timeout.ms",
-                Some(longest.to_string()),
-            )
-            .await?;
+            let name = format!("{}{group}", self.model().prefix);
+            self.configure(GROUP, name, "consumer.session.timeout.ms", Some(longest.to_string()))
+                .await?;
         }
         self.set_cluster(Cluster {
             group_session_ms: Some(longest),
@@ -158,13 +146,8 @@ impl Client<'_> {
             value,
         }];
         let resources = vec![AlterConfigsResource { resource_type, resource_name, configs }];
-        let altered = self
-            .unchecked(
-                To::Any,
-                0,
-                IncrementalAlterConfigsRequest { resources, validate_only: false },
-            )
-            .await?;
+        let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        let altered = self.unchecked(To::Any, 0, request).await?;
         altered.responses.iter().try_for_each(|it| succeeded(it.error_code, "alter a config"))
     }
 
@@ -224,19 +207,10 @@ impl Client<'_> {
             self.sleep(FAULT_POLL).await;
             self.routed = self.now().at;
             self.find_coordinators().await?;
-            let metadata = self
-                .unchecked(
-                    To::Any,
-                    9,
-                    metadata_request(self.model().topics.keys().cloned().collect()),
-                )
-                .await?;
+            let request = metadata_request(self.model().topics.keys().cloned().collect());
+            let metadata = self.unchecked(To::Any, 9, request).await?;
             self.update(|model| {
-                for (topic, it) in metadata
-                    .topics
-                    .iter()
-                    .flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
-                {
+                for (topic, it) in with_topics(&metadata.topics, |it| &it.partitions) {
                     if let Some(known) =
                         model.partition_mut(topic.name.as_deref().unwrap_or(""), it.partition_index)
                     {
@@ -300,14 +274,8 @@ impl Client<'_> {
         }];
         let topics = vec![ListOffsetsTopic { name: topic.clone(), partitions }];
         let request = ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() };
-        self.eventually(
-            "the followers are catching up",
-            To::Leader(topic.clone(), *index),
-            5,
-            request,
-        )
-        .await
-        .map(drop)
+        let to = To::Leader(topic.clone(), *index);
+        self.eventually("the followers are catching up", to, 5, request).await.map(drop)
     }
 
     /// Waits until every broker has applied all metadata changes so far.
@@ -322,11 +290,11 @@ impl Client<'_> {
     async fn barrier(&mut self) -> Outcome {
         self.last_id += 1;
         let value = Some(self.last_id.to_string());
-        self.configure(TOPIC_RESOURCE, self.barrier_topic(), COUNTER, value.clone()).await?;
+        self.configure(TOPIC, self.barrier_topic(), COUNTER, value.clone()).await?;
         let since = self.now().at;
         for broker in self.brokers() {
             while !self
-                .configs(broker, TOPIC_RESOURCE, self.barrier_topic(), Some(COUNTER))
+                .configs(broker, TOPIC, self.barrier_topic(), Some(COUNTER))
                 .await?
                 .values()
                 .any(|it| it.value == value)
@@ -348,13 +316,9 @@ impl Client<'_> {
         let since = self.now().at;
         loop {
             let request = metadata_request(vec![OFFSETS_TOPIC.into(), TRANSACTIONS_TOPIC.into()]);
-            let metadata = self
-                .unchecked(
-                    To::Any,
-                    9,
-                    MetadataRequest { include_cluster_authorized_operations: true, ..request },
-                )
-                .await?;
+            let request =
+                MetadataRequest { include_cluster_authorized_operations: true, ..request };
+            let metadata = self.unchecked(To::Any, 9, request).await?;
             let allows_cluster_action =
                 metadata.cluster_authorized_operations & CLUSTER_ACTION_BIT != 0;
             let mut cluster = Cluster {
@@ -370,11 +334,9 @@ impl Client<'_> {
                 let leaders: std::collections::BTreeMap<_, _> =
                     topic.partitions.iter().map(|it| (it.partition_index, it.leader_id)).collect();
                 let is_offsets = topic.name.as_deref() == Some(OFFSETS_TOPIC);
-                *if is_offsets {
-                    &mut cluster.group_coordinators
-                } else {
-                    &mut cluster.transaction_coordinators
-                } = leaders.into_values().collect();
+                let Cluster { group_coordinators, transaction_coordinators, .. } = &mut cluster;
+                let known = if is_offsets { group_coordinators } else { transaction_coordinators };
+                *known = leaders.into_values().collect();
             }
             let is_ready = |leaders: &[BrokerId]| {
                 !leaders.is_empty() && leaders.iter().all(|id| cluster.brokers.contains_key(id))
@@ -385,16 +347,9 @@ impl Client<'_> {
                 return Ok(());
             }
             for key_type in [0, 1] {
-                self.unchecked(
-                    To::Any,
-                    2,
-                    FindCoordinatorRequest {
-                        key: self.barrier_topic(),
-                        key_type,
-                        ..Default::default()
-                    },
-                )
-                .await?;
+                let key = self.barrier_topic();
+                let request = FindCoordinatorRequest { key, key_type, ..Default::default() };
+                self.unchecked(To::Any, 2, request).await?;
             }
             self.back_off(since, "an internal topic is missing or has no leader").await?;
         }
@@ -419,13 +374,8 @@ impl Client<'_> {
         };
         let since = self.now().at;
         loop {
-            let mut response = self
-                .unchecked(
-                    To::Broker(broker),
-                    self.newest(ApiKey::DescribeConfigs),
-                    request.clone(),
-                )
-                .await?;
+            let version = self.newest(ApiKey::DescribeConfigs);
+            let mut response = self.unchecked(To::Broker(broker), version, request.clone()).await?;
             let result = response.results.pop().unwrap_or_default();
             if result.error_code != ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
                 succeeded(result.error_code, "describe configs")?;

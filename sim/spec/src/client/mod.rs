@@ -3,7 +3,7 @@
 
 mod cluster;
 
-pub(crate) use cluster::GROUP_RESOURCE;
+pub(crate) use cluster::{metadata_request, succeeded};
 
 use crate::checker::{Checker, errors, request_in};
 use crate::draw::Draw;

@@ -76,15 +76,8 @@ pub(super) async fn without_session(client: &mut Client<'_>) -> Outcome {
         && partitions.iter().any(|(topic, index)| is_follower(client, broker, topic, *index));
     let request = request(client, broker, partitions);
     if may_lag {
-        client
-            .eventually(
-                "a follower learns the high watermark after its leader",
-                To::Broker(broker),
-                version,
-                request,
-            )
-            .await
-            .map(drop)
+        let cause = "a follower learns the high watermark after its leader";
+        client.eventually(cause, To::Broker(broker), version, request).await.map(drop)
     } else {
         client.call(To::Broker(broker), version, request).await.map(drop)
     }
@@ -131,13 +124,8 @@ pub(super) async fn in_session(client: &mut Client<'_>) -> Outcome {
         let session_id = request.session_id;
         client.call(To::Broker(broker), version, request).await?;
         if session_id != 0 && !client.model().sessions.contains_key(&(broker, session_id)) {
-            client
-                .call(
-                    To::Broker(broker),
-                    version,
-                    FetchRequest { session_id, session_epoch: 1, ..Default::default() },
-                )
-                .await?;
+            let request = FetchRequest { session_id, session_epoch: 1, ..Default::default() };
+            client.call(To::Broker(broker), version, request).await?;
         }
     }
     Ok(())
@@ -188,14 +176,8 @@ pub(super) async fn long_poll(client: &mut Client<'_>) -> Outcome {
     } else {
         let batches =
             vec![(partition.clone(), produce::bytes(&produce::smallest(client, NO_PRODUCER)))];
-        produce::send(
-            client,
-            produce::leader(&partition),
-            client.version(ApiKey::Produce),
-            None,
-            batches,
-        )
-        .await?;
+        let version = client.version(ApiKey::Produce);
+        produce::send(client, produce::leader(&partition), version, None, batches).await?;
     }
     client.finish(fetch).await.map(drop)
 }
@@ -210,16 +192,12 @@ pub(super) async fn read_all(client: &mut Client<'_>) -> Outcome {
             ..Default::default()
         };
         let topics = topics(client, vec![(partition.0.clone(), wanted)]);
-        client
-            .send(
-                produce::leader(&partition),
-                FetchRequest {
-                    isolation_level: client.draw.pick(&[0, 1]),
-                    topics,
-                    ..Default::default()
-                },
-            )
-            .await?;
+        let request = FetchRequest {
+            isolation_level: client.draw.pick(&[0, 1]),
+            topics,
+            ..Default::default()
+        };
+        client.send(produce::leader(&partition), request).await?;
     }
     Ok(())
 }

@@ -2,7 +2,8 @@
 
 use super::produce::leader;
 use super::{Action, actions};
-use crate::client::{Client, GROUP_RESOURCE, Outcome, To};
+use crate::client::{Client, Outcome, To};
+use crate::model::admin::configs::GROUP;
 use crate::model::admin::{Operation, Resource};
 use crate::model::share::{ACCEPT, CLOSE, OPEN, RELEASE, RENEW, SharePartition};
 use klamm_protocol::ApiKey;
@@ -87,7 +88,7 @@ async fn create_group(client: &mut Client<'_>, share: &SharePartition) -> Outcom
         share.delivery_limit.to_string(),
         share.lock_ms.to_string(),
     ]) {
-        client.configure(GROUP_RESOURCE, share.group.clone(), key, Some(value)).await?;
+        client.configure(GROUP, share.group.clone(), key, Some(value)).await?;
     }
     client.settle().await?;
     client.await_high_watermark(&share.partition).await?;
@@ -266,13 +267,9 @@ async fn describe(client: &mut Client<'_>) -> Outcome {
     let version = client.newest(ApiKey::DescribeShareGroupOffsets);
     let to = To::Group(group_id.clone());
     let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id, topics: None }];
+    let request = DescribeShareGroupOffsetsRequest { groups, ..Default::default() };
     client
-        .eventually(
-            "the share partition is storing its state",
-            to,
-            version,
-            DescribeShareGroupOffsetsRequest { groups, ..Default::default() },
-        )
+        .eventually("the share partition is storing its state", to, version, request)
         .await
         .map(drop)
 }
@@ -281,15 +278,10 @@ pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let Some(group) = client.model().share.as_ref().map(|share| share.group.clone()) else {
         return Ok(());
     };
-    client
-        .unchecked(
-            To::Group(group.clone()),
-            2,
-            DeleteGroupsRequest { groups_names: vec![group.clone()] },
-        )
-        .await?;
+    let request = DeleteGroupsRequest { groups_names: vec![group.clone()] };
+    client.unchecked(To::Group(group.clone()), 2, request).await?;
     for key in CONFIGS {
-        client.configure(GROUP_RESOURCE, group.clone(), key, None).await?;
+        client.configure(GROUP, group.clone(), key, None).await?;
     }
     Ok(())
 }

@@ -199,14 +199,8 @@ async fn end_transaction(client: &mut Client<'_>) -> Outcome {
         } else {
             let batches =
                 vec![(partition.clone(), produce::bytes(&produce::smallest(client, next)))];
-            produce::send(
-                client,
-                produce::leader(&partition),
-                client.newest(ApiKey::Produce),
-                Some(id.clone()),
-                batches,
-            )
-            .await?;
+            let (to, version) = (produce::leader(&partition), client.newest(ApiKey::Produce));
+            produce::send(client, to, version, Some(id.clone()), batches).await?;
         }
     }
     await_markers(client, &id).await
@@ -234,26 +228,16 @@ pub(super) async fn end_as(
 
 pub(super) async fn await_markers(client: &mut Client<'_>, id: &str) -> Outcome {
     if client.model().transactions.by_id.get(id).is_some_and(|it| it.has_markers_in_flight) {
-        client
-            .call(
-                To::Transaction(id.to_owned()),
-                0,
-                DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] },
-            )
-            .await?;
+        let request = DescribeTransactionsRequest { transactional_ids: vec![id.to_owned()] };
+        client.call(To::Transaction(id.to_owned()), 0, request).await?;
     }
     Ok(())
 }
 
 pub(super) async fn describe_transactions(client: &mut Client<'_>) -> Outcome {
     let transactional_ids = TRANSACTIONAL_IDS.map(|it| client.name(it)).into();
-    client
-        .send(
-            To::Transaction(client.transactional_id()),
-            DescribeTransactionsRequest { transactional_ids },
-        )
-        .await
-        .map(drop)
+    let request = DescribeTransactionsRequest { transactional_ids };
+    client.send(To::Transaction(client.transactional_id()), request).await.map(drop)
 }
 
 async fn list_transactions(client: &mut Client<'_>) -> Outcome {
@@ -319,11 +303,8 @@ pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let since = client.now().at;
     for id in client.model().transactions.by_id.clone().into_keys() {
         loop {
-            match client
-                .unchecked(To::Transaction(id.clone()), 1, init_request(client, &id))
-                .await?
-                .error_code
-            {
+            let request = init_request(client, &id);
+            match client.unchecked(To::Transaction(id.clone()), 1, request).await?.error_code {
                 ErrorCode::NONE => break,
                 ErrorCode::CONCURRENT_TRANSACTIONS => {
                     client.back_off(since, "transaction markers are being written").await?

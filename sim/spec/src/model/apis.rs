@@ -35,18 +35,28 @@ impl<R: Rule> AnyRule for R {
     }
 }
 
-macro_rules! apis {
-    ($($api:ident: $module:ident::{$request:ident, $response:ident};)*) => {
-        const WITH_RULE: &[ApiKey] = &[$(ApiKey::$api),*];
-
-        $(impl Api for api::$module::$request {
+macro_rules! api {
+    ($api:ident: $module:ident::{$request:ident, $response:ident}) => {
+        impl Api for api::$module::$request {
             const KEY: ApiKey = ApiKey::$api;
             type Response = api::$module::$response;
 
             fn downcast(response: Response) -> Self::Response {
-                if let Response::$api(body) = response { body } else { unreachable!("a response is decoded for its request's API") }
+                if let Response::$api(body) = response {
+                    body
+                } else {
+                    unreachable!("a response is decoded for its request's API")
+                }
             }
-        })*
+        }
+    };
+}
+
+macro_rules! apis {
+    ($($api:ident: $module:ident::{$request:ident, $response:ident};)*) => {
+        const WITH_RULE: &[ApiKey] = &[$(ApiKey::$api),*];
+
+        $(api!($api: $module::{$request, $response});)*
 
         pub(crate) fn rule(request: &Request) -> &dyn AnyRule {
             match request {
@@ -124,19 +134,8 @@ apis! {
     ListPartitionReassignments: list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
 }
 
-/// It has no rule, and is sent unchecked.
-impl Api for api::alter_share_group_offsets::AlterShareGroupOffsetsRequest {
-    const KEY: ApiKey = ApiKey::AlterShareGroupOffsets;
-    type Response = api::alter_share_group_offsets::AlterShareGroupOffsetsResponse;
-
-    fn downcast(response: Response) -> Self::Response {
-        if let Response::AlterShareGroupOffsets(body) = response {
-            body
-        } else {
-            unreachable!("a response is decoded for its request's API")
-        }
-    }
-}
+// It has no rule, and is sent unchecked.
+api!(AlterShareGroupOffsets: alter_share_group_offsets::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse});
 
 /// Client APIs without a rule. They belong to the login, manage share and streams groups, or
 /// concern the whole cluster.

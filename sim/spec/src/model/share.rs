@@ -165,15 +165,14 @@ impl Model {
     }
 }
 
+/// The only partition of a response, or a default one if it is missing.
+fn first<'a, T: Clone + Default + 'a>(mut partitions: impl Iterator<Item = &'a T>) -> T {
+    partitions.next().cloned().unwrap_or_default()
+}
+
 impl Rule for ShareFetchRequest {
     fn expect(&self, model: &mut Model, call: &Call, actual: &Self::Response) -> Expected<Self> {
-        let shown = actual
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .next()
-            .cloned()
-            .unwrap_or_default();
+        let shown = first(actual.responses.iter().flat_map(|topic| &topic.partitions));
         if shown.error_code == ErrorCode::UNKNOWN_SERVER_ERROR
             && model.tolerates(KafkaDefect::AbortedFilterFails)
         {
@@ -285,14 +284,8 @@ impl Rule for DescribeShareGroupOffsetsRequest {
         let topic_id = model.topics[&topic_name].id;
         let epoch = model.partition(&topic_name, partition_index).map_or(0, |it| it.leader_epoch.0);
         let (share, log) = model.share_partition()?;
-        let shown = actual
-            .groups
-            .iter()
-            .flat_map(|it| &it.topics)
-            .flat_map(|it| &it.partitions)
-            .next()
-            .cloned()
-            .unwrap_or_default();
+        let shown =
+            first(actual.groups.iter().flat_map(|it| &it.topics).flat_map(|it| &it.partitions));
         let pending = share.pending(log);
         let partition = DescribeShareGroupOffsetsResponsePartition {
             partition_index,

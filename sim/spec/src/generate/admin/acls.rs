@@ -1,14 +1,13 @@
 //! Actions on ACLs. They never grant new access.
 
 use super::{entries, succeeded};
-use crate::client::{Client, Failure, Outcome, To};
+use crate::client::{Client, Failure, Outcome, To, metadata_request};
 use crate::model::admin::acls::*;
 use crate::model::admin::configs::DEFAULT_SOURCE;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::create_acls::*;
 use klamm_protocol::wire::api::delete_acls::*;
 use klamm_protocol::wire::api::describe_acls::*;
-use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::collections::BTreeSet;
 
 fn for_everyone(
@@ -79,32 +78,12 @@ async fn probe(client: &mut Client<'_>) -> Outcome<Access> {
     let [denied, unrelated] =
         names.clone().map(|name| for_everyone(DENY, Operation::All, Resource::Topic, name));
     let to = To::Broker(client.brokers()[0]);
-    client
-        .call(
-            to.clone(),
-            1,
-            CreateAclsRequest {
-                creations: vec![
-                    denied,
-                    AclCreation { principal: unused_principal(client), ..unrelated },
-                ],
-            },
-        )
-        .await?;
+    let request = CreateAclsRequest {
+        creations: vec![denied, AclCreation { principal: unused_principal(client), ..unrelated }],
+    };
+    client.call(to.clone(), 1, request).await?;
     client.propagate().await?;
-    let topics = Some(
-        names
-            .clone()
-            .map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() })
-            .into(),
-    );
-    let shown = client
-        .unchecked(
-            To::Any,
-            9,
-            MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() },
-        )
-        .await?;
+    let shown = client.unchecked(To::Any, 9, metadata_request(names.to_vec())).await?;
     client.call(to, 1, deleting(names.into())).await?;
     client.propagate().await?;
     let has_super_users = client
@@ -220,12 +199,8 @@ pub(super) async fn delete_all(client: &mut Client<'_>) -> Outcome {
     if client.model().admin.acls.is_empty() {
         return Ok(());
     }
-    client
-        .send(
-            To::Any,
-            deleting(client.model().admin.acls.iter().map(|it| it.name.clone()).collect()),
-        )
-        .await?;
+    let request = deleting(client.model().admin.acls.iter().map(|it| it.name.clone()).collect());
+    client.send(To::Any, request).await?;
     client.propagate().await
 }
 

@@ -13,10 +13,9 @@ mod topics;
 pub(super) use acls::remove_acls;
 
 use super::{Action, actions};
-use crate::client::{Client, Failure, Outcome, To};
+use crate::client::{Client, Failure, Outcome, To, succeeded};
 use crate::model::Model;
 use crate::model::admin::acls::CLUSTER_OPERATIONS;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::wire::api::describe_cluster::DescribeClusterRequest;
 
 pub(super) const ACTIONS: &[Action] = actions![
@@ -79,14 +78,6 @@ pub(super) async fn after_restart(client: &mut Client<'_>) -> Outcome {
 pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
     let quotas = quotas::clean_up(client).await;
     topics::clean_up(client).await.and(quotas)
-}
-
-fn succeeded(error: ErrorCode, action: &str) -> Outcome {
-    if error.is_none() {
-        Ok(())
-    } else {
-        Err(Failure::Undecided(format!("cannot {action}: {} ({})", error.message(), error.name())))
-    }
 }
 
 /// Draws the entries of a request: usually one, and up to three.

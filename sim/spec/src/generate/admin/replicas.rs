@@ -40,12 +40,8 @@ async fn elect_leader(
     election_type: i8,
 ) -> Outcome {
     let topic_partitions = Some(vec![TopicPartitions { topic, partitions: vec![index] }]);
-    client
-        .send(
-            To::Any,
-            ElectLeadersRequest { election_type, topic_partitions, timeout_ms: TIMEOUT_MS },
-        )
-        .await?;
+    let request = ElectLeadersRequest { election_type, topic_partitions, timeout_ms: TIMEOUT_MS };
+    client.send(To::Any, request).await?;
     learn_placement(client).await
 }
 

@@ -85,17 +85,9 @@ pub(super) async fn unusual_names(client: &mut Client<'_>) -> Outcome {
     for name in names.chunks(1) {
         create_named(client, name).await?;
     }
-    client
-        .call(
-            To::Any,
-            5,
-            DeleteTopicsRequest {
-                topic_names: names,
-                timeout_ms: TIMEOUT_MS,
-                ..Default::default()
-            },
-        )
-        .await?;
+    let request =
+        DeleteTopicsRequest { topic_names: names, timeout_ms: TIMEOUT_MS, ..Default::default() };
+    client.call(To::Any, 5, request).await?;
     client.settle().await
 }
 
@@ -165,13 +157,8 @@ pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
         .filter_map(|it| it.name)
         .filter(|name| client.model().owns(name))
         .collect();
-    let deleted = client
-        .unchecked(
-            To::Any,
-            4,
-            DeleteTopicsRequest { topic_names, timeout_ms: TIMEOUT_MS, ..Default::default() },
-        )
-        .await?;
+    let request = DeleteTopicsRequest { topic_names, timeout_ms: TIMEOUT_MS, ..Default::default() };
+    let deleted = client.unchecked(To::Any, 4, request).await?;
     let mut errors = deleted
         .responses
         .iter()

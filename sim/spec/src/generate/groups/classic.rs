@@ -5,8 +5,8 @@
 //! by requests for which the order does not matter. None outlives its step.
 
 use super::{
-    Identity, REBALANCE_TIMEOUT_MS, catch_up, identity, instance, leaving, members, offsets,
-    or_empty, predict, submit,
+    Identity, REBALANCE_TIMEOUT_MS, catch_up, describe_request, identity, instance, leave_request,
+    leaving, members, offsets, or_empty, predict, submit,
 };
 use crate::client::{Client, Failure, Outcome, To};
 use crate::model::Model;
@@ -14,10 +14,9 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::groups::classic::{CONSUMER, ClassicGroup, State};
 use bytes::Bytes;
 use klamm_protocol::ApiKey;
-use klamm_protocol::wire::api::describe_groups::DescribeGroupsRequest;
 use klamm_protocol::wire::api::heartbeat::HeartbeatRequest;
 use klamm_protocol::wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
-use klamm_protocol::wire::api::leave_group::{LeaveGroupRequest, MemberIdentity};
+use klamm_protocol::wire::api::leave_group::LeaveGroupRequest;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::wire::records::consumer::ConsumerProtocolSubscription;
 use std::time::Duration;
@@ -109,13 +108,9 @@ pub(super) async fn expire(client: &mut Client<'_>) -> Outcome {
     join_rest(client, id).await?;
     let expired = Vec::from_iter(members(client.model(), id).pop().map(leaving));
     client.update(|model| {
-        drop(
-            model
-                .groups
-                .classic
-                .get_mut(id)
-                .map(|it| it.leave(&expired, &mut model.groups.replies)),
-        )
+        if let Some(group) = model.groups.classic.get_mut(id) {
+            group.leave(&expired, &mut model.groups.replies);
+        }
     });
     client.fork(&|model| model.with_group_expired(id));
     await_description(client, id, "a silent member has not expired").await?;
@@ -135,12 +130,7 @@ pub(super) async fn reset(client: &mut Client<'_>, id: &str) -> Outcome {
         return Err(interrupted());
     }
     client.fork(&|model| model.with_group_expired(id));
-    client
-        .send(
-            To::Group(id.into()),
-            DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() },
-        )
-        .await?;
+    client.send(To::Group(id.into()), describe_request(id)).await?;
     if client.model().allows(Operation::Read, Resource::Group, id) {
         remove_members(client, id, group(client.model(), id).issued).await?;
         client.update(|model| model.groups.uncertain.retain(|it| it != id));
@@ -149,18 +139,7 @@ pub(super) async fn reset(client: &mut Client<'_>, id: &str) -> Outcome {
 }
 
 async fn remove_members(client: &mut Client<'_>, id: &str, ids: Vec<String>) -> Outcome {
-    let members = ids
-        .into_iter()
-        .map(|member_id| MemberIdentity { member_id, ..Default::default() })
-        .collect();
-    client
-        .call(
-            To::Group(id.into()),
-            3,
-            LeaveGroupRequest { group_id: id.into(), members, ..Default::default() },
-        )
-        .await
-        .map(drop)
+    client.call(To::Group(id.into()), 3, leave_request(id, ids)).await.map(drop)
 }
 
 async fn join_one(client: &mut Client<'_>, id: &String) -> Outcome {
@@ -194,14 +173,8 @@ async fn join_one(client: &mut Client<'_>, id: &String) -> Outcome {
     let issued = group(client.model(), id).pending.pop().filter(|it| !before.pending.contains(it));
     if let Some(member_id) = issued.filter(|_| client.draw.chance(80)) {
         catch_up(client, std::slice::from_ref(id)).await?;
-        send_join(
-            client,
-            To::Group(id.clone()),
-            id,
-            version,
-            JoinGroupRequest { member_id, group_instance_id: None, ..request },
-        )
-        .await?;
+        let request = JoinGroupRequest { member_id, group_instance_id: None, ..request };
+        send_join(client, To::Group(id.clone()), id, version, request).await?;
     }
     Ok(())
 }
@@ -278,23 +251,17 @@ async fn sync_all(client: &mut Client<'_>, id: &str) -> Outcome {
         }
     }
     // This gives the followers' requests time to arrive first.
-    client
-        .send(to.clone(), DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() })
-        .await?;
+    client.send(to.clone(), describe_request(id)).await?;
     if !can_rebalance(client, id) {
         return Err(interrupted());
     }
     if client.draw.chance(10) {
-        client
-            .send(
-                to,
-                LeaveGroupRequest {
-                    group_id: id.into(),
-                    member_id: leader.member.clone(),
-                    members: vec![leaving(leader)],
-                },
-            )
-            .await?;
+        let request = LeaveGroupRequest {
+            group_id: id.into(),
+            member_id: leader.member.clone(),
+            members: vec![leaving(leader)],
+        };
+        client.send(to, request).await?;
     } else {
         client.send(to, sync_request(client, id, leader)).await?;
     }
@@ -332,7 +299,7 @@ async fn finish_due(client: &mut Client<'_>) -> Outcome {
 }
 
 async fn await_description(client: &mut Client<'_>, id: &str, cause: &'static str) -> Outcome {
-    let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
+    let request = describe_request(id);
     client
         .eventually(cause, To::Group(id.into()), client.version(ApiKey::DescribeGroups), request)
         .await?;

@@ -42,12 +42,9 @@ pub(super) async fn heartbeats(client: &mut Client<'_>) -> Outcome {
         let call = client.start(client.usually(To::Group(id.clone())), version, request);
         client.finish(call).await?;
         client.fork(&|model| model.with_group_expired(&id));
-        client
-            .send(
-                To::Group(id.clone()),
-                ConsumerGroupDescribeRequest { group_ids: vec![id.clone()], ..Default::default() },
-            )
-            .await?;
+        let request =
+            ConsumerGroupDescribeRequest { group_ids: vec![id.clone()], ..Default::default() };
+        client.send(To::Group(id.clone()), request).await?;
     }
     Ok(())
 }

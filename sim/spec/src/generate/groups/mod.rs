@@ -104,6 +104,16 @@ fn leaving(it: Identity) -> MemberIdentity {
     MemberIdentity { member_id: it.member, group_instance_id: it.instance, reason: None }
 }
 
+fn describe_request(id: &str) -> DescribeGroupsRequest {
+    DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() }
+}
+
+fn leave_request(id: &str, members: Vec<String>) -> LeaveGroupRequest {
+    let identity = |member_id| MemberIdentity { member_id, ..Default::default() };
+    let members = members.into_iter().map(identity).collect();
+    LeaveGroupRequest { group_id: id.into(), members, ..Default::default() }
+}
+
 /// Rarely replaces a group's id with the empty one, for the APIs that refuse it.
 fn or_empty(client: &Client<'_>, group: &str) -> String {
     if client.draw.chance(2) { String::new() } else { group.into() }
@@ -212,13 +222,8 @@ async fn list(client: &mut Client<'_>) -> Outcome {
 
 async fn delete(client: &mut Client<'_>) -> Outcome {
     let groups = several(client);
-    submit(
-        client,
-        &groups,
-        client.version(ApiKey::DeleteGroups),
-        DeleteGroupsRequest { groups_names: groups.clone() },
-    )
-    .await
+    let request = DeleteGroupsRequest { groups_names: groups.clone() };
+    submit(client, &groups, client.version(ApiKey::DeleteGroups), request).await
 }
 
 async fn find_coordinator(client: &mut Client<'_>) -> Outcome {
@@ -245,38 +250,17 @@ pub(super) async fn clean_up(client: &mut Client<'_>) -> Outcome {
         let (to, groups) = (To::Group(id.clone()), vec![id.clone()]);
         let mut ids =
             client.model().groups.classic.get(&id).map(|it| it.pending.clone()).unwrap_or_default();
-        let classic = client
-            .unchecked(
-                to.clone(),
-                0,
-                DescribeGroupsRequest { groups: groups.clone(), ..Default::default() },
-            )
-            .await?;
+        let classic = client.unchecked(to.clone(), 0, describe_request(&id)).await?;
         ids.extend(classic.groups.into_iter().flat_map(|it| it.members).map(|it| it.member_id));
         if client.model().cluster.versions(ApiKey::ConsumerGroupDescribe).is_some() {
             let request =
                 ConsumerGroupDescribeRequest { group_ids: groups.clone(), ..Default::default() };
+            let consumer = client.unchecked(to.clone(), 0, request).await?;
             ids.extend(
-                client
-                    .unchecked(to.clone(), 0, request)
-                    .await?
-                    .groups
-                    .into_iter()
-                    .flat_map(|it| it.members)
-                    .map(|it| it.member_id),
+                consumer.groups.into_iter().flat_map(|it| it.members).map(|it| it.member_id),
             );
         }
-        let members = ids
-            .into_iter()
-            .map(|member_id| MemberIdentity { member_id, ..Default::default() })
-            .collect();
-        client
-            .unchecked(
-                to.clone(),
-                3,
-                LeaveGroupRequest { group_id: id, members, ..Default::default() },
-            )
-            .await?;
+        client.unchecked(to.clone(), 3, leave_request(&id, ids)).await?;
         client.unchecked(to, 0, DeleteGroupsRequest { groups_names: groups }).await?;
     }
     Ok(())

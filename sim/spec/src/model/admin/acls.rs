@@ -136,6 +136,10 @@ impl Model {
             .sum()
     }
 
+    pub(crate) fn may_describe(&self, topic: &str) -> bool {
+        self.allows(Operation::Describe, Resource::Topic, topic)
+    }
+
     pub(crate) fn check_topic_acl(&self, operation: Operation, topic: &str) -> Checked {
         check(self.allows(operation, Resource::Topic, topic), ErrorCode::TOPIC_AUTHORIZATION_FAILED)
     }

@@ -18,7 +18,7 @@ pub(crate) const TOPIC: i8 = 2;
 pub(crate) const BROKER: i8 = 4;
 const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
+pub(crate) const GROUP: i8 = 32;
 pub(crate) const RESOURCE_TYPES: [i8; 5] = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
 
 pub(crate) const SET: i8 = 0;
@@ -27,7 +27,7 @@ pub(crate) const APPEND: i8 = 2;
 pub(crate) const SUBTRACT: i8 = 3;
 
 /// The `config_source` of a config that is set on the topic.
-pub(super) const TOPIC_SOURCE: i8 = 1;
+pub(crate) const TOPIC_SOURCE: i8 = 1;
 /// The `config_source` of a config that is set nowhere.
 pub(crate) const DEFAULT_SOURCE: i8 = 5;
 

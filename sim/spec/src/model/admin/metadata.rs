@@ -2,7 +2,7 @@
 
 use super::acls::CLUSTER_OPERATIONS;
 use super::placement::{observe, subset};
-use super::{Checked, Operation, Resource, brokers, check_topic_name, code, topics};
+use super::{Checked, Resource, brokers, check_topic_name, code, topics};
 use crate::model::Model;
 use crate::model::rule::{Call, Expected, Rule, Verdict, entry, order_like, require};
 use klamm_protocol::error::ErrorCode;
@@ -10,10 +10,6 @@ use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
 use klamm_protocol::wire::api::describe_topic_partitions::*;
 use klamm_protocol::wire::api::metadata::*;
 use std::collections::BTreeSet;
-
-fn may_describe(model: &Model, name: &str) -> bool {
-    model.allows(Operation::Describe, Resource::Topic, name)
-}
 
 fn partition_count(model: &Model, name: &str) -> Checked<i32> {
     check_topic_name(name)?;
@@ -48,7 +44,7 @@ impl Rule for MetadataRequest {
         }
         let (mut names, mut topics) = (BTreeSet::new(), Vec::new());
         if self.topics.is_none() || (call.version == 0 && requested.is_empty()) {
-            names.extend(model.topics.keys().filter(|name| may_describe(model, name)).cloned());
+            names.extend(model.topics.keys().filter(|name| model.may_describe(name)).cloned());
             topics.extend(
                 actual
                     .topics
@@ -62,7 +58,7 @@ impl Rule for MetadataRequest {
         }
         for id in ids {
             match model.topic_name(id) {
-                Some(name) if may_describe(model, name) => _ = names.insert(name.clone()),
+                Some(name) if model.may_describe(name) => _ = names.insert(name.clone()),
                 Some(_) => topics.push(refused(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None, id)),
                 None => topics.push(refused(ErrorCode::UNKNOWN_TOPIC_ID, None, id)),
             }
@@ -107,7 +103,7 @@ impl Rule for MetadataRequest {
 
 fn create_if_missing(request: &MetadataRequest, model: &mut Model, name: &str) {
     let is_enabled = model.cluster.setting("auto.create.topics.enable") == Some("true");
-    if is_enabled && request.allow_auto_topic_creation && may_describe(model, name) {
+    if is_enabled && request.allow_auto_topic_creation && model.may_describe(name) {
         topics::auto_create(model, name);
     }
 }
@@ -119,7 +115,7 @@ fn describe(
     name: &str,
     shown: &MetadataResponseTopic,
 ) -> Verdict<MetadataResponseTopic> {
-    if !may_describe(model, name) {
+    if !model.may_describe(name) {
         return Ok(refused(ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(name.into()), Uuid::ZERO));
     }
     let count = partition_count(model, name);
@@ -181,7 +177,7 @@ impl Rule for DescribeTopicPartitionsRequest {
             return Ok(expected);
         }
         let (allowed, denied): (Vec<_>, Vec<_>) =
-            names.iter().partition(|name| may_describe(model, name));
+            names.iter().partition(|name| model.may_describe(name));
         let mut room = self
             .response_partition_limit
             .min(model.cluster.number("max.request.partition.size.limit", 2000) as i32)

@@ -71,7 +71,7 @@ fn validate(
     check_enabled(model)?;
     model.authorize_group(Operation::Read, &request.group_id)?;
     check(
-        request.subscribed_topic_names.iter().flatten().all(|it| may_describe(model, it)),
+        request.subscribed_topic_names.iter().flatten().all(|it| model.may_describe(it)),
         ErrorCode::TOPIC_AUTHORIZATION_FAILED,
     )?;
     let needs_id = call.version > 0 || request.member_epoch > JOIN || request.member_epoch == LEAVE;
@@ -233,7 +233,7 @@ fn heartbeat(
 /// Stores a heartbeat that can be checked only once the group's new target assignment is known.
 fn defer_check(group: &str, heartbeat: &Heartbeat, model: &mut Model) {
     let is_visible = model.allows(Operation::Describe, Resource::Group, group)
-        && model.topics.keys().all(|it| may_describe(model, it));
+        && model.topics.keys().all(|it| model.may_describe(it));
     model.groups.exclude_if(!is_visible, Unspecified::Unobservable);
     model.groups.unverified.insert(group.to_owned(), heartbeat.clone());
 }
@@ -322,7 +322,7 @@ fn reconcile(
         || (may_repeat && model.differs(Difference::AssignmentRepeated));
     let is_hidden = |topic| {
         model.differs(Difference::HiddenTopicsOmitted)
-            && model.topic_name(topic).is_some_and(|it| !may_describe(model, it))
+            && model.topic_name(topic).is_some_and(|it| !model.may_describe(it))
     };
     (
         member.epoch,
@@ -445,7 +445,7 @@ fn describe_assignment(
         partition_list(partitions, &without_names(actual))
     {
         let Some(topic_name) = model.topic_name(topic_id).cloned() else { continue };
-        check(may_describe(model, &topic_name), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
+        check(model.may_describe(&topic_name), ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
         topic_partitions.push(describe::TopicPartitions { topic_id, topic_name, partitions });
     }
     Ok(describe::Assignment { topic_partitions })
@@ -460,10 +460,6 @@ fn check_enabled(model: &Model) -> Result<(), ErrorCode> {
         is_configured && model.cluster.feature("group.version") > 0,
         ErrorCode::UNSUPPORTED_VERSION,
     )
-}
-
-fn may_describe(model: &Model, topic: &str) -> bool {
-    model.allows(Operation::Describe, Resource::Topic, topic)
 }
 
 fn has_subscription(request: &ConsumerGroupHeartbeatRequest) -> bool {

@@ -147,7 +147,7 @@ impl Model {
         next
     }
 
-    fn authorize_group(&self, operation: Operation, id: &str) -> Result<(), ErrorCode> {
+    pub(super) fn authorize_group(&self, operation: Operation, id: &str) -> Result<(), ErrorCode> {
         check(self.allows(operation, Resource::Group, id), ErrorCode::GROUP_AUTHORIZATION_FAILED)
     }
 

@@ -405,7 +405,7 @@ fn committed_topics(
 ) -> Vec<OffsetFetchRequestTopics> {
     let mut topics = BTreeMap::<&String, BTreeSet<PartitionIndex>>::new();
     for ((name, index), _) in offsets.iter().filter(|(_, it)| it.current().is_some()) {
-        if model.allows(Operation::Describe, Resource::Topic, name) {
+        if model.may_describe(name) {
             topics.entry(name).or_default().insert(*index);
         }
     }

@@ -149,10 +149,7 @@ impl Rule for AddOffsetsToTxnRequest {
         model.excuse_markers(id, actual.error_code)?;
         let result = model
             .authorize_transaction(Operation::Write, id)
-            .and(check(
-                model.allows(Operation::Read, Resource::Group, &self.group_id),
-                ErrorCode::GROUP_AUTHORIZATION_FAILED,
-            ))
+            .and(model.authorize_group(Operation::Read, &self.group_id))
             .and(model.coordinates_transaction(call, id))
             .and_then(|()| {
                 model.transactions.add(id, (self.producer_id, self.producer_epoch), vec![partition])
@@ -214,7 +211,7 @@ fn describe(
             &entry(&actual.topics, |it| it.topic == topic).partitions,
             |index| *index,
         );
-        if topic == OFFSETS_TOPIC || model.allows(Operation::Describe, Resource::Topic, &topic) {
+        if topic == OFFSETS_TOPIC || model.may_describe(&topic) {
             state.topics.push(TopicData { topic, partitions });
         }
     }
