@@ -13,18 +13,12 @@ use klamm_protocol::wire::api::api_versions::ApiVersionsRequest;
 use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
 use klamm_protocol::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
-use klamm_protocol::wire::api::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource,
-};
+use klamm_protocol::wire::api::describe_configs::*;
 use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use klamm_protocol::wire::api::find_coordinator::FindCoordinatorRequest;
-use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
+use klamm_protocol::wire::api::incremental_alter_configs::*;
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
+use klamm_protocol::wire::api::list_offsets::*;
 use klamm_protocol::wire::api::list_transactions::ListTransactionsRequest;
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use std::rc::Rc;

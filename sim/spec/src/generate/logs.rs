@@ -6,16 +6,10 @@ use crate::model::TopicPartition;
 use crate::model::log::Log;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
+use klamm_protocol::wire::api::delete_records::*;
 use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use klamm_protocol::wire::api::offset_for_leader_epoch::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
+use klamm_protocol::wire::api::list_offsets::*;
+use klamm_protocol::wire::api::offset_for_leader_epoch::*;
 
 pub(super) const ACTIONS: &[Action] = actions![
     8 Produce produce::plain,

@@ -8,20 +8,11 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::share::{ACCEPT, CLOSE, OPEN, RELEASE, RENEW, SharePartition};
 use klamm_protocol::ApiKey;
 use klamm_protocol::id::{Offset, Uuid};
-use klamm_protocol::wire::api::alter_share_group_offsets::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
-    AlterShareGroupOffsetsRequestTopic,
-};
+use klamm_protocol::wire::api::alter_share_group_offsets::*;
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_protocol::wire::api::describe_share_group_offsets::{
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
-};
-use klamm_protocol::wire::api::share_acknowledge::{
-    AcknowledgePartition, AcknowledgeTopic, ShareAcknowledgeRequest,
-};
-use klamm_protocol::wire::api::share_fetch::{
-    AcknowledgementBatch, FetchPartition, FetchTopic, ShareFetchRequest,
-};
+use klamm_protocol::wire::api::describe_share_group_offsets::*;
+use klamm_protocol::wire::api::share_acknowledge::*;
+use klamm_protocol::wire::api::share_fetch::*;
 
 pub(crate) const ACTIONS: &[Action] = actions![1 ShareFetch consume];
 const REQUESTS: usize = 30;

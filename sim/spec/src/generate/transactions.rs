@@ -11,9 +11,7 @@ use klamm_protocol::ApiKey;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{ProducerEpoch, ProducerId};
 use klamm_protocol::wire::api::add_offsets_to_txn::AddOffsetsToTxnRequest;
-use klamm_protocol::wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
-};
+use klamm_protocol::wire::api::add_partitions_to_txn::*;
 use klamm_protocol::wire::api::describe_transactions::DescribeTransactionsRequest;
 use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;

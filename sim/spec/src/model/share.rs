@@ -11,18 +11,11 @@ use super::{Model, TopicPartition};
 use crate::reads::bytes_of;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
-use klamm_protocol::wire::api::describe_share_group_offsets::{
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
-    DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
-    DescribeShareGroupOffsetsResponseTopic,
-};
+use klamm_protocol::wire::api::describe_share_group_offsets::*;
 use klamm_protocol::wire::api::share_acknowledge::{
     self, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeTopicResponse,
 };
-use klamm_protocol::wire::api::share_fetch::{
-    AcknowledgementBatch, PartitionData, ShareFetchRequest, ShareFetchResponse,
-    ShareFetchableTopicResponse,
-};
+use klamm_protocol::wire::api::share_fetch::*;
 use std::collections::BTreeMap;
 
 /// Session epochs.

@@ -9,16 +9,10 @@ use crate::model::rule::{
     Call, Expected, Rejection, Rule, Verdict, check, entry, message, one_of, order_like,
 };
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::api::describe_groups::{
-    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
-};
+use klamm_protocol::wire::api::describe_groups::*;
 use klamm_protocol::wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
-use klamm_protocol::wire::api::join_group::{
-    JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
-};
-use klamm_protocol::wire::api::leave_group::{
-    LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
-};
+use klamm_protocol::wire::api::join_group::*;
+use klamm_protocol::wire::api::leave_group::*;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use std::ops::RangeInclusive;
 

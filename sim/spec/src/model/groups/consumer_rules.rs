@@ -18,9 +18,7 @@ use klamm_protocol::id::Uuid;
 use klamm_protocol::wire::api::consumer_group_describe::{
     self as describe, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup,
 };
-use klamm_protocol::wire::api::consumer_group_heartbeat::{
-    Assignment, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
-};
+use klamm_protocol::wire::api::consumer_group_heartbeat::*;
 use std::time::Duration;
 
 /// The only regular expression that the model knows.

@@ -7,12 +7,8 @@ use crate::model::admin::{Operation, Resource};
 use crate::model::rule::{Call, Expected, Rule, check, entry, message, order_like};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::BrokerId;
-use klamm_protocol::wire::api::delete_groups::{
-    DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
-};
-use klamm_protocol::wire::api::find_coordinator::{
-    Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
-};
+use klamm_protocol::wire::api::delete_groups::*;
+use klamm_protocol::wire::api::find_coordinator::*;
 use klamm_protocol::wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 use std::collections::BTreeSet;
 

@@ -7,9 +7,7 @@ use crate::model::rule::require;
 use crate::reads::{self, MAX_TIMESTAMP, bytes_of, records_of, with_topics};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, Offset, PartitionId, Uuid};
-use klamm_protocol::wire::api::fetch::{
-    FetchPartition, FetchRequest, FetchResponse, PartitionData,
-};
+use klamm_protocol::wire::api::fetch::*;
 use klamm_protocol::wire::api::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
 use klamm_protocol::wire::batch::{BadBatch, Batch};

@@ -11,10 +11,7 @@ use crate::reads::{self, bytes_of, with_topics};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset, Uuid};
 use klamm_protocol::wire::Records;
-use klamm_protocol::wire::api::fetch::{
-    EpochEndOffset, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse,
-    LeaderIdAndEpoch, NodeEndpoint, PartitionData,
-};
+use klamm_protocol::wire::api::fetch::*;
 
 /// A fetch that may wait this long must return early when records arrive.
 pub(crate) const LONG_POLL_MS: i32 = 10_000;

@@ -10,18 +10,9 @@ use crate::reads::{EARLIEST, LATEST, MAX_TIMESTAMP};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest,
-    DeleteRecordsResponse, DeleteRecordsTopicResult,
-};
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopic, ListOffsetsTopicResponse,
-};
-use klamm_protocol::wire::api::offset_for_leader_epoch::{
-    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
-    OffsetForLeaderTopicResult,
-};
+use klamm_protocol::wire::api::delete_records::*;
+use klamm_protocol::wire::api::list_offsets::*;
+use klamm_protocol::wire::api::offset_for_leader_epoch::*;
 
 const EARLIEST_LOCAL: i64 = -4;
 /// Each special timestamp with the first version that has it. The last two concern tiered storage.

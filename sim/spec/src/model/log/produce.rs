@@ -13,11 +13,7 @@ use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::produce::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
-    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
-    TopicProduceResponse,
-};
+use klamm_protocol::wire::api::produce::*;
 use klamm_protocol::wire::batch::{Batch, BatchHeader, Compression, HEADER_BYTES};
 use klamm_protocol::wire::compress::decompress;
 

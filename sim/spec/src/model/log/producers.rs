@@ -7,10 +7,7 @@ use crate::model::rule::{Call, Expected, Rule, check, entry, message, one_of, or
 use crate::model::{Model, Partition};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::wire::api::describe_producers::{
-    DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState,
-    TopicResponse,
-};
+use klamm_protocol::wire::api::describe_producers::*;
 use klamm_protocol::wire::batch::BatchHeader;
 use std::collections::BTreeSet;
 

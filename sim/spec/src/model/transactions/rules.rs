@@ -9,16 +9,9 @@ use crate::model::rule::{
     Call, Expected, Rejection, Rule, broker_time, check, entry, order_like, require,
 };
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::api::add_offsets_to_txn::{
-    AddOffsetsToTxnRequest, AddOffsetsToTxnResponse,
-};
-use klamm_protocol::wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
-    AddPartitionsToTxnTopicResult,
-};
-use klamm_protocol::wire::api::describe_transactions::{
-    DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
-};
+use klamm_protocol::wire::api::add_offsets_to_txn::*;
+use klamm_protocol::wire::api::add_partitions_to_txn::*;
+use klamm_protocol::wire::api::describe_transactions::*;
 use klamm_protocol::wire::api::end_txn::{EndTxnRequest, EndTxnResponse};
 use klamm_protocol::wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use klamm_protocol::wire::api::list_transactions::{
