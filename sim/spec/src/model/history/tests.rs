@@ -1,6 +1,8 @@
 //! Tests each kind of response with one that the model allows and one that it rejects.
 
 use super::*;
+use crate::model::log::States;
+use crate::reads::MAX_TIMESTAMP;
 use bytes::Bytes;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::time::Timestamp;
@@ -228,4 +230,21 @@ fn members_receive_only_committed_assignments() {
         [returned(5, vec![]), returned(6, vec![]), returned(5, vec![ID.index])],
         [true, false, false]
     );
+}
+
+#[test]
+fn a_lookup_by_time_finds_the_first_match_in_some_state() {
+    let mut log = Log::new();
+    for (at, time) in (0..).zip([10, 30, 20]) {
+        log.commit(1, &batch(at, "a", None).append_time(Timestamp(time))).unwrap();
+    }
+    let allows = |last_start, target, (offset, time)| {
+        let (starts, ends) = (Offset(0)..=Offset(last_start), Offset(2)..=Offset(3));
+        let states = States { log: &log, starts, ends, is_compacted: false, is_idle: false };
+        let shown = (Offset(offset), Timestamp(time));
+        states.look_up(Timestamp(target), shown) == Some(shown)
+    };
+    assert!(allows(0, 15, (1, 30)) && !allows(0, 15, (1, 20)) && !allows(0, 15, (-1, -1)));
+    assert!(allows(0, MAX_TIMESTAMP, (1, 30)) && !allows(0, MAX_TIMESTAMP, (0, 10)));
+    assert!(!allows(0, 15, (2, 20)) && allows(2, 15, (2, 20)), "offset 1 may have been deleted");
 }
