@@ -9,6 +9,7 @@ mod integrity;
 mod journal;
 mod latency;
 mod names;
+mod node;
 mod opening;
 mod priority;
 mod producers;
@@ -19,20 +20,19 @@ mod sealing;
 mod takeover;
 mod upgrade;
 
-use full::Full;
-use klamm_log::store::StoreFault;
-use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::{LogId, Offset};
-use klamm_protocol::passes;
+use klamm_protocol::probe::{Mutation, activate};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::contract;
 use klamm_sys::fs::AnyFs;
 use latency::Slow;
 use rand::RngExt as _;
+use std::panic::catch_unwind;
 
-/// No journal, one that checkpoints all the time, and one that does not fill up.
-const JOURNALS: [u64; 3] = [0, 8 << 10, 1 << 20];
+/// The size of a journal that checkpoints all the time, or of one that does not fill up.
+fn journal_of(seed: u64) -> u64 {
+    [8 << 10, 1 << 20][seed as usize % 2]
+}
 
 #[test]
 fn the_contract_holds_on_the_faulty_disk() {
@@ -57,202 +57,85 @@ fn the_contract_holds_on_the_faulty_disk() {
     }
 }
 
+/// The statistics of each seed, without a journal and with one. `KLAMM_STORE_SEEDS=5000` runs more
+/// of them.
+fn run_seeds<S>(usual: u64, run: fn(u64, u64) -> Result<S, String>) -> Vec<S> {
+    let seeds = std::env::var("KLAMM_STORE_SEEDS")
+        .map_or(usual, |seeds| seeds.parse().expect("a number of seeds"));
+    let run = |(seed, journal)| {
+        run(seed, journal)
+            .unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}"))
+    };
+    (0..seeds).flat_map(|seed| [(seed, 0), (seed, journal_of(seed))]).map(run).collect()
+}
+
 #[test]
 fn acknowledged_writes_survive_crashes() {
-    let mut total = crash::Stats::default();
-    // `KLAMM_STORE_SEEDS=5000` runs more of them.
-    let seeds = std::env::var("KLAMM_STORE_SEEDS")
-        .map_or(100, |seeds| seeds.parse().expect("a number of seeds"));
-    for (seed, journal) in
-        (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])])
-    {
-        total.add(
-            &crash::run(seed, journal)
-                .unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")),
-        );
-    }
+    let runs = run_seeds(100, crash::run);
+    let total = |of: fn(&crash::Stats) -> u64| runs.iter().map(of).sum::<u64>();
     // A test that never tears, loses or truncates anything proves nothing.
-    assert!(total.crashes > 200, "{total:?}");
-    assert!(
-        total.lost_writes > 100 && total.torn_writes > 30 && total.lost_names > 30,
-        "{total:?}"
-    );
-    assert!(
-        total.truncations > 50 && total.rolls > 100 && total.synced_records > 2000,
-        "{total:?}"
-    );
+    assert!(total(|it| it.crashes) > 200);
+    assert!(total(|it| it.disk.lost_writes) > 100);
+    assert!(total(|it| it.disk.torn_writes) > 30);
+    assert!(total(|it| it.disk.lost_names) > 30);
+    assert!(total(|it| it.truncations) > 50);
+    assert!(total(|it| it.rolls) > 100);
+    assert!(total(|it| it.synced_records) > 2000);
 }
 
 #[test]
 fn compaction_keeps_the_newest_record_of_each_key_across_crashes() {
-    let mut total = clean::Stats::default();
-    let seeds = std::env::var("KLAMM_STORE_SEEDS")
-        .map_or(60, |seeds| seeds.parse().expect("a number of seeds"));
-    for (seed, journal) in
-        (0..seeds).flat_map(|seed| [(seed, 0), (seed, JOURNALS[1 + seed as usize % 2])])
-    {
-        total.add(
-            &clean::run(seed, journal)
-                .unwrap_or_else(|why| panic!("seed {seed}, journal of {journal} bytes: {why}")),
-        );
+    let runs = run_seeds(60, clean::run);
+    let total = |of: fn(&clean::Stats) -> u64| runs.iter().map(of).sum::<u64>();
+    assert!(total(|it| it.cleanings) > 300);
+    assert!(total(|it| it.crashes) > 300);
+    assert!(total(|it| it.cut_short) > 100);
+    assert!(total(|it| it.records_gone) > 1000);
+    assert!(total(|it| it.tombstones_gone) > 20);
+    assert!(total(|it| it.empty_batches) > 20);
+}
+
+/// With each mutant, some seed must fail or panic.
+fn assert_detected<S>(mutants: &[Mutation], run: fn(u64) -> Result<S, String>) {
+    for mutant in mutants {
+        activate(Some(*mutant));
+        let is_detected = (0..400).any(|seed| catch_unwind(|| run(seed).is_err()).unwrap_or(true));
+        activate(None);
+        assert!(is_detected, "{} was not detected", mutant.name());
     }
-    assert!(total.cleanings > 300 && total.crashes > 300 && total.cut_short > 100, "{total:?}");
-    assert!(
-        total.records_gone > 1000 && total.tombstones_gone > 20 && total.empty_batches > 20,
-        "{total:?}"
-    );
 }
 
 /// The removal of each compaction guard is detected.
 #[test]
 fn compaction_mutants_are_detected() {
-    use klamm_protocol::probe::{Mutation, activate};
-    for mutant in [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate] {
-        activate(Some(mutant));
-        let caught = (0..400).find(|seed| {
-            std::panic::catch_unwind(|| clean::run(*seed, 0))
-                .map_or(true, |outcome| outcome.is_err())
-        });
-        activate(None);
-        assert!(caught.is_some(), "{} was not detected", mutant.name());
-    }
-}
-
-#[test]
-fn an_interrupted_restart_leaves_the_old_log_or_the_new_one() {
-    let mut stats = std::collections::BTreeSet::new();
-    for seed in 0..20 {
-        for power in [false, true] {
-            for completions in 0.. {
-                let (left, acknowledged) = restart::run(seed, completions, power);
-                stats.insert(left);
-                if acknowledged {
-                    assert_eq!(left, restart::Left::New, "seed {seed}");
-                    break;
-                }
-            }
-        }
-    }
-    assert_eq!(stats.len(), 2, "{stats:?}");
+    let mutants = [Mutation::TombstoneEarly, Mutation::SwapUnsure, Mutation::GapsNotedLate];
+    assert_detected(&mutants, |seed| clean::run(seed, 0));
 }
 
 /// The removal of each of the store's guards is detected.
 #[test]
 fn store_mutants_are_detected() {
-    use klamm_protocol::probe::{Mutation, activate};
-    for mutant in [
+    let mutants = [
         Mutation::TornTailKept,
         Mutation::FsyncErrorIgnored,
         Mutation::PageCacheTrusted,
         Mutation::RenameNoDirsync,
         Mutation::SnapshotLostNoReplay,
         Mutation::TimeIndexStale,
-    ] {
-        activate(Some(mutant));
-        let caught = (0..400).find(|seed| {
-            std::panic::catch_unwind(|| crash::run(*seed, 0))
-                .map_or(true, |outcome| outcome.is_err())
-        });
-        activate(None);
-        assert!(caught.is_some(), "{} was not detected", mutant.name());
-    }
+    ];
+    assert_detected(&mutants, |seed| crash::run(seed, 0));
 }
 
 #[test]
 fn journal_mutants_are_detected() {
-    use klamm_protocol::probe::{Mutation as M, activate};
-    for mutant in [
-        M::JournalNotSynced,
-        M::JournalNotReplayed,
-        M::JournalCheckpointEarly,
-        M::JournalOutlivesTruncation,
-        M::JournalReplaysCompacted,
-    ] {
-        let fails = |seed: u64| {
-            let journal = JOURNALS[1 + seed as usize % 2];
-            if mutant == M::JournalReplaysCompacted {
-                clean::run(seed, journal).is_err()
-            } else {
-                crash::run(seed, journal).is_err()
-            }
-        };
-        activate(Some(mutant));
-        let caught =
-            (0..400).find(|seed| std::panic::catch_unwind(|| fails(*seed)).unwrap_or(true));
-        activate(None);
-        assert!(caught.is_some(), "{} was not detected", mutant.name());
-    }
-}
-
-#[test]
-fn an_operation_retried_after_a_full_disk_succeeds_and_is_durable() {
-    let log = LogId(1);
-    for (seed, power) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
-        let mut made = Full::new(seed);
-        made.assert_rejected(full::create(log));
-        assert_eq!(made.execute(StoreOp::Reopen { log }), Err(StoreFault::Gone), "it is unknown");
-        made.execute_ok(full::create(LogId(2)));
-        assert_eq!(made.found(power).state.expect("it is whole").end, Offset(0));
-
-        let mut cut = Full::new(seed);
-        cut.fill();
-        let op = StoreOp::Truncate { log, to: Offset(20) };
-        cut.assert_rejected(op.clone());
-        assert_eq!(
-            cut.execute(op.clone()),
-            Err(StoreFault::Closed),
-            "the store must be opened first"
-        );
-        cut.execute_ok(StoreOp::Reopen { log });
-        cut.execute_ok(op);
-        assert_eq!(cut.found(power).state.expect("a truncation is not corruption").end, Offset(20));
-
-        let mut emptied = Full::new(seed);
-        emptied.fill();
-        let op = StoreOp::Restart { log, at: Offset(0) };
-        emptied.assert_rejected(op.clone());
-        emptied.execute_ok(op);
-        assert_eq!(emptied.found(power).state.expect("a restart is not corruption").end, Offset(0));
-    }
-}
-
-#[test]
-fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_of_its_name() {
-    for (seed, power) in (0..8).flat_map(|seed| [(seed, false), (seed, true)]) {
-        let mut recreated = Full::new(seed);
-        recreated.fill();
-        assert_eq!(
-            recreated.execute_on_full_disk(StoreOp::Delete { log: LogId(1), aside: false }),
-            Ok(Stored::Done)
-        );
-        recreated.assert_rejected(full::create(LogId(2)));
-        recreated.execute_ok(full::create(LogId(3)));
-        assert_eq!(recreated.found(power).state.expect("nothing of it was lost").end, Offset(0));
-    }
-}
-
-/// Found through a mutant's timing (seed 22): the directory went offline, because a file that it
-/// was about to sync was gone.
-#[test]
-fn compacting_a_segment_before_its_sync_is_harmless() {
-    passes!("a segment was replaced before its sync");
-    passes!("a segment was deleted before its sync");
-    for seed in 0..200 {
-        sealing::run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-    }
-}
-
-#[test]
-fn directory_entries_that_share_a_sync_are_durable_once_acknowledged() {
-    let mut stats = std::collections::BTreeSet::new();
-    for seed in 0..6 {
-        for completions in 0.. {
-            let (acknowledged, is_done) = names::run(seed, completions);
-            stats.insert(acknowledged);
-            if is_done {
-                break;
-            }
-        }
-    }
-    assert!(stats.len() > 4, "crashes fell between acknowledgements: {stats:?}");
+    let mutants = [
+        Mutation::JournalNotSynced,
+        Mutation::JournalNotReplayed,
+        Mutation::JournalCheckpointEarly,
+        Mutation::JournalOutlivesTruncation,
+    ];
+    assert_detected(&mutants, |seed| crash::run(seed, journal_of(seed)));
+    assert_detected(&[Mutation::JournalReplaysCompacted], |seed| {
+        clean::run(seed, journal_of(seed))
+    });
 }

@@ -2,28 +2,22 @@
 //! each key must survive, a tombstone for as long as required, and every record at its offset. A
 //! segment replacement must leave either all old segments or the complete new one.
 
-use super::latency::Slow;
+use super::node::{LOG, Node, clean, create, load, terms};
 use bytes::Bytes;
 use klamm_log::log::Recovered;
 use klamm_log::log::clean::CleanOptions;
 use klamm_log::log::producers::Producers;
 use klamm_log::store::Cleaned;
 use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::{
-    BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
-};
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, Record, Records};
-use klamm_sim::world::decisions::Decider;
-use klamm_sim::world::disk::Disk;
-use klamm_store::{Identity, MetaProperties, Opened, Options, Store, format, open};
-use klamm_sys::fs::AnyFs;
+use klamm_store::Options;
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-const DIR: DirId = DirId(0);
 const ALL: Offset = Offset(i64::MAX);
 const RETENTION: i64 = 300;
 const OPTIONS: Options = Options {
@@ -46,23 +40,9 @@ pub(crate) struct Stats {
     pub(crate) empty_batches: u64,
 }
 
-impl Stats {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.cleanings += other.cleanings;
-        self.crashes += other.crashes;
-        self.cut_short += other.cut_short;
-        self.records_gone += other.records_gone;
-        self.tombstones_gone += other.tombstones_gone;
-        self.empty_batches += other.empty_batches;
-    }
-}
-
 struct World {
     rng: Rng,
-    disk: Disk,
-    store: Option<Store>,
-    log: LogId,
-    tickets: u64,
+    node: Node,
     /// Every batch as it was appended, by its first offset.
     history: BTreeMap<i64, Batch>,
     end: i64,
@@ -82,25 +62,13 @@ struct World {
     time: i64,
     sequence: i32,
     stats: Stats,
-    journal_bytes: u64,
 }
 
 /// Runs a seed, and returns the first violation, if any.
 pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
-    let slow = Slow::new(seed);
-    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
-    let owner = Identity { cluster: String::new(), node: BrokerId(1) };
-    slow.block_on(format(
-        &AnyFs::new(disk.clone()),
-        &MetaProperties { owner: owner.clone(), directory: Uuid([1; 16]) },
-    ))
-    .map_err(|error| error.to_string())?;
     let mut world = World {
         rng: stream(seed, "world"),
-        disk,
-        store: None,
-        log: LogId(7),
-        tickets: 0,
+        node: Node::formatted(seed, Options { journal_bytes, ..OPTIONS }),
         history: BTreeMap::new(),
         end: 0,
         synced: 0,
@@ -112,102 +80,74 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
         time: 1000,
         sequence: 0,
         stats: Stats::default(),
-        journal_bytes,
     };
     for incarnation in 0..6 {
-        world.run_incarnation(&slow, &owner, incarnation)?;
+        world.run_incarnation(incarnation)?;
     }
     Ok(world.stats)
 }
 
 impl World {
-    fn run_incarnation(
-        &mut self,
-        slow: &Slow,
-        owner: &Identity,
-        incarnation: u32,
-    ) -> Result<(), String> {
+    fn run_incarnation(&mut self, incarnation: u32) -> Result<(), String> {
         // Recovery can be interrupted too.
         while incarnation > 0 && self.rng.random_bool(0.3) {
             let most = self.rng.random_range(0..60);
-            let _ =
-                slow.run(open(vec![(DIR, AnyFs::new(self.disk.clone()))], owner, OPTIONS), most);
-            self.disk = self.disk.crash(true);
+            self.node.slow.run(self.node.opening(OPTIONS), most);
+            self.node.crash(true);
             self.kept = self.synced;
         }
-        let options =
-            Options { journal_bytes: self.journal_bytes, salt: self.tickets << 32, ..OPTIONS };
-        let Opened { store, mut dirs } =
-            slow.block_on(open(vec![(DIR, AnyFs::new(self.disk.clone()))], owner, options));
-        self.store = Some(store);
-        let found = dirs.remove(0).1.map_err(|why| why.to_string())?;
+        self.node.options.salt = self.node.tickets << 32;
+        let found = self.node.open().map_err(|why| why.to_string())?;
         match found.logs.first() {
-            None if incarnation == 0 => {
-                let create = StoreOp::Create {
-                    log: self.log,
-                    dir: DIR,
-                    name: "t-0".to_owned(),
-                    topic: Uuid([2; 16]),
-                };
-                self.execute(slow, create)?;
-            }
+            None if incarnation == 0 => _ = self.execute(create(LOG, "t-0"))?,
             None => return Err("the log is gone".to_owned()),
             Some(log) => {
-                self.log = log.log;
                 let recovered = log.state.clone().map_err(|fault| format!("{fault:?}"))?;
                 self.adopt(&recovered)?;
-                self.compare(slow, Some(&recovered))?;
+                self.compare(Some(&recovered))?;
             }
         }
         for _ in 0..self.rng.random_range(4..14) {
-            self.append(slow)?;
+            self.append()?;
             if self.rng.random_bool(0.5) {
-                self.roll(slow)?;
+                self.roll()?;
             }
             if self.rng.random_bool(0.3) {
-                self.clean(slow, u64::MAX)?;
-                self.compare(slow, None)?;
+                self.clean(u64::MAX)?;
+                self.compare(None)?;
             }
         }
-        self.fail(slow)
+        self.fail()
     }
 
     /// Ends the incarnation, usually during a compaction.
-    fn fail(&mut self, slow: &Slow) -> Result<(), String> {
+    fn fail(&mut self) -> Result<(), String> {
         let power = self.rng.random_bool(0.8);
         if self.rng.random_bool(0.9) {
-            self.sync(slow)?;
-            self.roll(slow)?;
-            self.sync(slow)?;
+            self.sync()?;
+            self.roll()?;
+            self.sync()?;
             let most = self.rng.random_range(0..60);
-            self.clean(slow, most)?;
+            self.clean(most)?;
         }
-        self.store = None;
-        self.disk = self.disk.crash(power);
+        self.node.crash(power);
         self.stats.crashes += 1;
         self.kept = if power { self.synced } else { self.end };
         Ok(())
     }
 
-    fn execute(&mut self, slow: &Slow, op: StoreOp) -> Result<Stored, String> {
-        self.execute_within(slow, op, u64::MAX)?.ok_or_else(|| "no answer".to_owned())
+    fn execute(&mut self, op: StoreOp) -> Result<Stored, String> {
+        self.execute_within(op, u64::MAX)?.ok_or_else(|| "no answer".to_owned())
     }
 
-    fn execute_within(
-        &mut self,
-        slow: &Slow,
-        op: StoreOp,
-        completions: u64,
-    ) -> Result<Option<Stored>, String> {
-        self.tickets += 1;
-        let store = self.store.as_mut().expect("a store is open");
+    fn execute_within(&mut self, op: StoreOp, completions: u64) -> Result<Option<Stored>, String> {
         let text = format!("{op:?}");
-        store.start(Ticket(self.tickets), op);
-        let done = slow.run(store.completion(), completions).map(|(_, outcome)| outcome);
+        self.node.submit(op);
+        let done = self.node.completion_within(completions).map(|(_, outcome)| outcome);
         done.transpose().map_err(|fault| format!("{text}: {fault:?}"))
     }
 
-    fn append(&mut self, slow: &Slow) -> Result<(), String> {
+    fn append(&mut self) -> Result<(), String> {
         let mut batches = Vec::new();
         let at = Offset(self.end);
         for _ in 0..self.rng.random_range(1..4) {
@@ -216,9 +156,9 @@ impl World {
             self.history.insert(batch.header().base_offset.0, batch.clone());
             batches.push(batch);
         }
-        self.execute(slow, StoreOp::Append { log: self.log, at, batches })?;
+        self.execute(StoreOp::Append { log: LOG, at, batches })?;
         if self.rng.random_bool(0.5) {
-            self.sync(slow)?;
+            self.sync()?;
         }
         Ok(())
     }
@@ -254,18 +194,18 @@ impl World {
         builder.finish(producer).stamp(Offset(self.end), LeaderEpoch(1))
     }
 
-    fn sync(&mut self, slow: &Slow) -> Result<(), String> {
-        let Stored::Synced { end } = self.execute(slow, StoreOp::Sync { log: self.log })? else {
+    fn sync(&mut self) -> Result<(), String> {
+        let Stored::Synced { end } = self.execute(StoreOp::Sync { log: LOG })? else {
             return Err("no sync".to_owned());
         };
         self.synced = self.synced.max(end.0);
         Ok(())
     }
 
-    fn roll(&mut self, slow: &Slow) -> Result<(), String> {
+    fn roll(&mut self) -> Result<(), String> {
         if self.active < self.end {
             self.active = self.end;
-            self.execute(slow, StoreOp::Roll { log: self.log, at: Offset(self.end) })?;
+            self.execute(StoreOp::Roll { log: LOG, at: Offset(self.end) })?;
         }
         Ok(())
     }
@@ -277,7 +217,7 @@ impl World {
     }
 
     /// Compacts the log, for at most this many disk completions.
-    fn clean(&mut self, slow: &Slow, completions: u64) -> Result<(), String> {
+    fn clean(&mut self, completions: u64) -> Result<(), String> {
         self.time += self.rng.random_range(0..RETENTION);
         let until = Offset(self.active.min(self.synced));
         let terms = CleanOptions {
@@ -298,15 +238,8 @@ impl World {
                 self.may_go.insert(record.offset.0);
             }
         }
-        let op = StoreOp::Clean {
-            log: self.log,
-            dirty: self.dirty,
-            until,
-            peers_cleaned: Offset(i64::MAX),
-            terms: Box::new(terms),
-        };
-        match self.execute_within(slow, op, completions)? {
-            Some(Stored::Cleaned(cleaned)) => self.cleaned(slow, &cleaned),
+        match self.execute_within(clean(LOG, self.dirty, until.0, terms), completions)? {
+            Some(Stored::Cleaned(cleaned)) => self.cleaned(&cleaned),
             Some(other) => Err(format!("{other:?}")),
             None => {
                 self.stats.cut_short += 1;
@@ -315,14 +248,14 @@ impl World {
         }
     }
 
-    fn cleaned(&mut self, slow: &Slow, cleaned: &Cleaned) -> Result<(), String> {
+    fn cleaned(&mut self, cleaned: &Cleaned) -> Result<(), String> {
         if cleaned.fault.is_some() || cleaned.dirty < self.dirty {
             return Err(format!("{cleaned:?} after {}", self.dirty));
         }
         self.stats.cleanings += 1;
         self.dirty = cleaned.dirty;
         let mut keys = BTreeSet::new();
-        let left = self.read(slow)?;
+        let left = self.read()?;
         let twice = left
             .iter()
             .filter(|record| record.offset < cleaned.dirty)
@@ -373,16 +306,12 @@ impl World {
         Ok(())
     }
 
-    fn read_batches(&mut self, slow: &Slow) -> Result<Vec<Batch>, String> {
+    fn read_batches(&mut self) -> Result<Vec<Batch>, String> {
         let mut read: Vec<Batch> = Vec::new();
         let mut next = Offset::ZERO;
         loop {
             let max_bytes = self.rng.random_range(1..2000);
-            let Stored::Loaded(batches) = self.execute(
-                slow,
-                StoreOp::Load { log: self.log, from: next, until: ALL, max_bytes },
-            )?
-            else {
+            let Stored::Loaded(batches) = self.execute(load(next.0, ALL.0, max_bytes))? else {
                 return Err("nothing was loaded".to_owned());
             };
             if batches.is_empty() {
@@ -401,13 +330,13 @@ impl World {
         }
     }
 
-    fn read(&mut self, slow: &Slow) -> Result<Vec<Record>, String> {
-        Ok(self.read_batches(slow)?.iter().flat_map(records_of).collect())
+    fn read(&mut self) -> Result<Vec<Record>, String> {
+        Ok(self.read_batches()?.iter().flat_map(records_of).collect())
     }
 
     /// Compares the whole log with what was written.
-    fn compare(&mut self, slow: &Slow, recovered: Option<&Recovered>) -> Result<(), String> {
-        let batches = self.read_batches(slow)?;
+    fn compare(&mut self, recovered: Option<&Recovered>) -> Result<(), String> {
+        let batches = self.read_batches()?;
         self.stats.empty_batches +=
             batches.iter().filter(|batch| batch.header().records == 0).count() as u64;
         let read: BTreeMap<i64, Record> =
@@ -446,11 +375,11 @@ impl World {
         self.stats.records_gone = gone;
         self.stats.tombstones_gone = self.stats.tombstones_gone.max(tombstones_gone);
         recovered.map_or(Ok(()), |recovered| segments_are(&batches, recovered))?;
-        self.search(slow, &read)
+        self.search(&read)
     }
 
     /// Searches the log by time.
-    fn search(&mut self, slow: &Slow, read: &BTreeMap<i64, Record>) -> Result<(), String> {
+    fn search(&mut self, read: &BTreeMap<i64, Record>) -> Result<(), String> {
         for _ in 0..3 {
             let time = Timestamp(self.rng.random_range(1000..=self.time + 1));
             let from = Offset(self.rng.random_range(0..=self.end));
@@ -459,7 +388,7 @@ impl World {
                 .map(|(_, record)| record)
                 .find(|record| record.timestamp >= time);
             let Stored::Found(found) =
-                self.execute(slow, StoreOp::FindTime { log: self.log, time, from, until: ALL })?
+                self.execute(StoreOp::FindTime { log: LOG, time, from, until: ALL })?
             else {
                 return Err("a search failed".to_owned());
             };

@@ -2,127 +2,58 @@
 
 mod copies;
 
-use super::latency::Slow;
-use bytes::Bytes;
+use super::node::{DIR, LOG, Node, TOPIC, create, load, save, segment};
 use klamm_config::Durability;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::files::{EPOCH_FILE, encode_epoch};
-use klamm_log::log::FoundLog;
 use klamm_log::log::checkpoint::{
     HIGH_WATERMARKS_FILE, RECOVERY_FLOOR_FILE, START_OFFSETS_FILE, SYNCED_METADATA,
 };
-use klamm_log::store::StoreFault;
-use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::{BrokerId, DirId, LeaderEpoch, LogId, Offset, Ticket, Uuid};
+use klamm_log::store::{StoreFault, StoreOp, Stored};
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset};
 use klamm_protocol::passes;
-use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
-use klamm_store::repair::Directory;
-use klamm_store::{
-    BOUNDS_FILE, Identity, MetaProperties, Opened, Options, Store, contract, format, open,
-};
-use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
+use klamm_store::{BOUNDS_FILE, Options, contract};
+use klamm_sys::fs::{File as _, Fs as _, Open};
 
-const DIR: DirId = DirId(0);
-const TOPIC: Uuid = Uuid([2; 16]);
 const EPOCH: i32 = 7;
 
+fn empty(folder: &str) -> Node {
+    let mut node = Node::new(1, Options::default());
+    node.run(create(LOG, folder));
+    node
+}
+
 /// A node with one log of six batches of ten records, in segments that start at 0, 20 and 40.
-struct Node {
-    slow: Slow,
-    disk: Disk,
-    store: Option<Store>,
-    log: LogId,
+fn filled(folder: &str) -> Node {
+    let mut node = empty(folder);
+    node.fill_three_segments();
+    node
 }
 
-fn identity() -> Identity {
-    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+fn killed() -> Node {
+    let mut node = filled("t-0");
+    node.crash(false);
+    node
 }
 
-fn segment(base: i64) -> String {
-    format!("t-0/{base:020}.log")
+fn locate(from: i64, until: i64, max_bytes: u32) -> StoreOp {
+    StoreOp::Locate { log: LOG, from: Offset(from), until: Offset(until), max_bytes }
 }
 
 impl Node {
-    fn empty(folder: &str) -> Self {
-        Self::empty_on(Slow::new(1), folder)
-    }
-
-    fn empty_on(slow: Slow, folder: &str) -> Self {
-        let disk = Disk::new(Decider::of_seed(1), 1, 0, slow.latency());
-        slow.block_on(format(
-            &AnyFs::new(disk.clone()),
-            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
-        ))
-        .expect("a fresh disk");
-        let Opened { store, .. } = slow.block_on(open(
-            vec![(DIR, AnyFs::new(disk.clone()))],
-            &identity(),
-            Options::default(),
-        ));
-        let mut node = Self { slow, disk, store: Some(store), log: LogId(0) };
-        node.execute(StoreOp::Create {
-            log: node.log,
-            dir: DIR,
-            name: folder.to_owned(),
-            topic: TOPIC,
-        });
-        node
-    }
-
-    fn filled(folder: &str) -> Self {
-        let mut node = Self::empty(folder);
-        node.fill();
-        node
-    }
-
-    fn fill(&mut self) {
+    fn fill_three_segments(&mut self) {
         for base in (0..60).step_by(10) {
             if base > 0 && base % 20 == 0 {
-                self.execute(StoreOp::Roll { log: self.log, at: Offset(base) });
+                self.roll(base);
             }
-            self.append(base);
-            self.execute(StoreOp::Sync { log: self.log });
+            self.append_ten(base);
+            self.sync();
         }
     }
 
-    fn killed() -> Self {
-        let mut node = Self::filled("t-0");
-        node.crash(false);
-        node
-    }
-
-    fn append(&mut self, base: i64) {
-        self.execute(StoreOp::Append {
-            log: self.log,
-            at: Offset(base),
-            batches: vec![contract::batch(base, EPOCH, 10, 1000, 2)],
-        });
-    }
-
-    fn execute(&mut self, op: StoreOp) -> Stored {
-        self.try_execute(op).expect("the operation succeeds")
-    }
-
-    fn try_execute(&mut self, op: StoreOp) -> Result<Stored, StoreFault> {
-        let store = self.store.as_mut().expect("it runs");
-        store.start(Ticket(1), op);
-        self.slow.block_on(store.completion()).1
-    }
-
-    fn crash(&mut self, power: bool) {
-        self.store = None;
-        self.disk = self.disk.crash(power);
-    }
-
-    fn start(&mut self) -> FoundLog {
-        let Opened { store, mut dirs } = self.slow.block_on(open(
-            vec![(DIR, AnyFs::new(self.disk.clone()))],
-            &identity(),
-            Options::default(),
-        ));
-        self.store = Some(store);
-        dirs.remove(0).1.expect("the directory opens").logs.remove(0)
+    fn append_ten(&mut self, base: i64) {
+        self.append(base, [contract::batch(base, EPOCH, 10, 1000, 2)]);
     }
 
     fn assert_corrupt(&mut self, what: &str) {
@@ -146,9 +77,8 @@ impl Node {
     /// Repairs the log, starts, and returns the lost ranges and the base offsets of the batches
     /// that can be read.
     fn repaired(&mut self, folder: &str) -> (Vec<(i64, i64)>, Vec<i64>) {
+        let dir = self.lock();
         let lost = self.slow.block_on(async {
-            let dir =
-                Directory::lock(AnyFs::new(self.disk.clone())).await.expect("the node is down");
             let damage = dir.check(folder).await.expect("readable").expect("corrupt");
             dir.repair(&damage).await.expect("repaired");
             assert!(dir.check(folder).await.expect("readable").is_none(), "still corrupt");
@@ -160,15 +90,10 @@ impl Node {
     /// Starts, and returns the base offsets of the batches that can be read, and the log end
     /// offset.
     fn readable(&mut self) -> Vec<i64> {
-        self.crash(true);
-        let found = self.start().state.expect("the repaired log opens");
+        let found = self.restart(true).expect("the repaired log opens");
         let (mut from, mut bases) = (found.start, Vec::new());
-        while let Stored::Loaded(batches) = self.execute(StoreOp::Load {
-            log: self.log,
-            from,
-            until: found.end,
-            max_bytes: 1 << 20,
-        }) && let Some(last) = batches.last()
+        while let Stored::Loaded(batches) = self.run(load(from.0, found.end.0, 1 << 20))
+            && let Some(last) = batches.last()
         {
             from = last.header().next_offset();
             bases.extend(batches.iter().map(|batch| batch.header().base_offset.0));
@@ -185,8 +110,8 @@ impl Node {
 
 #[test]
 fn any_flipped_byte_of_the_active_segment_is_corruption() {
-    let mut node = Node::killed();
-    for at in 0..node.disk.content(&segment(40)).expect("it is there").len() {
+    let mut node = killed();
+    for at in 0..node.content(&segment(40)).len() {
         node.disk.edit(&segment(40), |bytes| bytes[at] ^= 0x10);
         node.assert_corrupt(&format!("byte {at}"));
         node.disk.edit(&segment(40), |bytes| bytes[at] ^= 0x10);
@@ -231,11 +156,11 @@ fn a_shortened_or_missing_segment_or_folder_is_corruption_and_can_be_repaired() 
         ("no folder", Node::remove_folder, &[(0, 60)], &[59, 60]),
     ];
     for (what, damage, lost, left) in cases {
-        let mut node = Node::killed();
+        let mut node = killed();
         damage(&node);
         node.assert_corrupt(what);
         assert_eq!(node.repaired("t-0"), (lost.to_vec(), left.to_vec()), "{what}");
-        node.append(60);
+        node.append_ten(60);
     }
 }
 
@@ -247,15 +172,10 @@ fn a_read_does_not_skip_a_shortened_or_missing_sealed_segment() {
         (|node| node.disk.edit(&segment(20), |it| it.truncate(it.len() / 2)), 30),
     ];
     for (damage, from) in cases {
-        let mut node = Node::killed();
+        let mut node = killed();
         damage(&node);
         node.start();
-        let read = node.try_execute(StoreOp::Locate {
-            log: node.log,
-            from: Offset(from),
-            until: Offset(60),
-            max_bytes: 1 << 20,
-        });
+        let read = node.try_run(locate(from, 60, 1 << 20));
         assert!(
             matches!(read, Err(StoreFault::Damaged { at, .. }) if at == Offset(from)),
             "{read:?}"
@@ -267,8 +187,8 @@ fn a_read_does_not_skip_a_shortened_or_missing_sealed_segment() {
 
 #[test]
 fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
-    let mut node = Node::filled("t-0");
-    node.execute(StoreOp::Roll { log: node.log, at: Offset(70) });
+    let mut node = filled("t-0");
+    node.roll(70);
     node.crash(false);
     node.disk.remove_externally(&segment(20));
     node.assert_corrupt("a compacted segment");
@@ -278,17 +198,9 @@ fn a_missing_segment_is_not_taken_for_a_gap_of_compaction() {
 #[test]
 fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with_fsync() {
     for durability in ["Fsync", "PageCache"] {
-        let mut node = Node::filled("t-0");
-        node.execute(StoreOp::Save {
-            dir: DIR,
-            name: EPOCH_FILE.to_owned(),
-            bytes: format!("5 {durability}\n").into(),
-        });
-        node.execute(StoreOp::Save {
-            dir: DIR,
-            name: HIGH_WATERMARKS_FILE.to_owned(),
-            bytes: "0\n1\nt 0 60\n".into(),
-        });
+        let mut node = filled("t-0");
+        node.run(save(EPOCH_FILE, format!("5 {durability}\n")));
+        node.run(save(HIGH_WATERMARKS_FILE, "0\n1\nt 0 60\n"));
         node.crash(false);
         node.disk.remove_externally(BOUNDS_FILE);
         node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
@@ -302,34 +214,18 @@ fn without_bounds_the_checkpointed_high_watermark_protects_what_was_written_with
 #[test]
 fn without_bounds_a_missing_folder_makes_the_start_unclean() {
     for (highs, is_clean) in [("0\n1\nt 0 60\n", true), ("0\n2\nt 0 60\nlost 0 5\n", false)] {
-        let mut node = Node::filled("t-0");
-        node.execute(StoreOp::Save {
-            dir: DIR,
-            name: EPOCH_FILE.to_owned(),
-            bytes: "5 Fsync\n".into(),
-        });
-        node.execute(StoreOp::Save {
-            dir: DIR,
-            name: HIGH_WATERMARKS_FILE.to_owned(),
-            bytes: highs.into(),
-        });
+        let mut node = filled("t-0");
+        node.run(save(EPOCH_FILE, "5 Fsync\n"));
+        node.run(save(HIGH_WATERMARKS_FILE, highs));
         node.crash(false);
         node.disk.remove_externally(BOUNDS_FILE);
-        let opened = node.slow.block_on(open(
-            vec![(DIR, AnyFs::new(node.disk.clone()))],
-            &identity(),
-            Options::default(),
-        ));
-        assert_eq!(
-            !opened.dirs[0].1.as_ref().expect("it opens").saved[EPOCH_FILE].is_empty(),
-            is_clean
-        );
+        assert_eq!(!node.open().expect("it opens").saved[EPOCH_FILE].is_empty(), is_clean);
     }
 }
 
 #[test]
 fn a_repair_keeps_the_original_bytes() {
-    let mut node = Node::killed();
+    let mut node = killed();
     node.disk.edit(&segment(20), |bytes| bytes[70] ^= 1);
     let original = node.disk.content(&segment(20));
     assert_eq!(node.repaired("t-0"), (vec![(20, 30)], vec![0, 10, 30, 40, 50, 60]));
@@ -338,7 +234,7 @@ fn a_repair_keeps_the_original_bytes() {
 
 #[test]
 fn a_repaired_metadata_log_ends_before_the_first_corrupt_batch() {
-    let mut node = Node::filled(METADATA_FOLDER);
+    let mut node = filled(METADATA_FOLDER);
     node.crash(true);
     node.disk.edit(&format!("{METADATA_FOLDER}/{:020}.log", 20), |bytes| bytes[70] ^= 1);
     assert_eq!(node.repaired(METADATA_FOLDER), (vec![(20, 30)], vec![0, 10, 20]));
@@ -346,8 +242,8 @@ fn a_repaired_metadata_log_ends_before_the_first_corrupt_batch() {
 
 #[test]
 fn the_bound_survives_a_power_loss_after_the_periodic_flush() {
-    let mut node = Node::filled("t-0");
-    node.execute(StoreOp::Space { dir: DIR });
+    let mut node = filled("t-0");
+    node.run(StoreOp::Space { dir: DIR });
     node.crash(true);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     node.assert_corrupt("last batch");
@@ -355,8 +251,8 @@ fn the_bound_survives_a_power_loss_after_the_periodic_flush() {
 
 #[test]
 fn an_unsynced_torn_tail_is_truncated() {
-    let mut node = Node::filled("t-0");
-    node.append(60);
+    let mut node = filled("t-0");
+    node.append_ten(60);
     node.crash(false);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     assert_eq!(node.start().state.expect("a torn tail").end, Offset(60));
@@ -370,24 +266,16 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
         .into_iter()
         .flat_map(|it| [(it, false), (it, true)])
     {
-        let mut node = Node::filled("t-0");
-        node.execute(StoreOp::Save {
-            dir: DIR,
-            name: EPOCH_FILE.to_owned(),
-            bytes: encode_epoch(1, durability),
-        });
-        let earlier = node.disk.content(BOUNDS_FILE).expect("it is there");
-        node.append(60);
-        node.execute(StoreOp::Sync { log: node.log });
+        let mut node = filled("t-0");
+        node.run(save(EPOCH_FILE, encode_epoch(1, durability)));
+        let earlier = node.content(BOUNDS_FILE);
+        node.append_ten(60);
+        node.sync();
         node.crash(false);
         node.disk.edit(BOUNDS_FILE, |bytes| *bytes = earlier.to_vec());
         node.disk.edit(&segment(40), |bytes| *bytes.iter_mut().nth_back(5).expect("a batch") ^= 1);
         if is_other_log_repaired {
-            let dir = node
-                .slow
-                .block_on(Directory::lock(AnyFs::new(node.disk.clone())))
-                .expect("the node is stopped");
-            node.slow.block_on(dir.forget_broker_epoch()).expect("the disk works");
+            node.slow.block_on(node.lock().forget_broker_epoch()).expect("the disk works");
         }
         if durability == Durability::Fsync {
             node.assert_corrupt("the last batch");
@@ -399,26 +287,20 @@ fn a_complete_batch_above_the_bound_is_truncated_only_if_acknowledgements_did_no
 
 #[test]
 fn two_corrupt_base_offsets_in_a_row_are_not_taken_for_gaps() {
-    let mut node = Node::empty("t-0");
-    [0, 10, 20, 30].into_iter().for_each(|base| node.append(base));
-    node.execute(StoreOp::Roll { log: node.log, at: Offset(100) });
-    let size = node.disk.content(&segment(0)).expect("it is there").len() as u64 / 4;
+    let mut node = empty("t-0");
+    [0, 10, 20, 30].into_iter().for_each(|base| node.append_ten(base));
+    node.roll(100);
+    let size = node.content(&segment(0)).len() as u64 / 4;
     [7, size + 7].into_iter().for_each(|at| node.disk.rot(&segment(0), at));
-    let located = node.try_execute(StoreOp::Locate {
-        log: node.log,
-        from: Offset(0),
-        until: Offset(40),
-        max_bytes: 1,
-    });
+    let located = node.try_run(locate(0, 40, 1));
     assert!(matches!(located, Err(StoreFault::Damaged { .. })), "{located:?}");
 }
 
 #[test]
 fn a_truncated_log_is_protected_up_to_its_new_end() {
-    let mut node = Node::filled("t-0");
-    node.execute(StoreOp::Truncate { log: node.log, to: Offset(55) });
-    node.crash(true);
-    assert_eq!(node.start().state.expect("a truncation is not corruption").end, Offset(50));
+    let mut node = filled("t-0");
+    node.run(StoreOp::Truncate { log: LOG, to: Offset(55) });
+    assert_eq!(node.restart(true).expect("a truncation is not corruption").end, Offset(50));
     node.crash(true);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     node.assert_corrupt("last batch");
@@ -426,14 +308,9 @@ fn a_truncated_log_is_protected_up_to_its_new_end() {
 
 #[test]
 fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
-    let mut node = Node::filled("t-0");
-    let save = |name: &str, text: &'static str| StoreOp::Save {
-        dir: DIR,
-        name: name.to_owned(),
-        bytes: Bytes::from(text),
-    };
-    node.execute(save(START_OFFSETS_FILE, "0\n1\nt 0 10\n"));
-    node.execute(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
+    let mut node = filled("t-0");
+    node.run(save(START_OFFSETS_FILE, "0\n1\nt 0 10\n"));
+    node.run(save("t-0/leader-epoch-checkpoint", "0\n1\n9 0\n"));
     node.crash(false);
     node.disk.edit(START_OFFSETS_FILE, |bytes| bytes[8] = b'9');
     node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
@@ -448,8 +325,8 @@ fn corrupt_checkpoints_and_topic_ids_lose_nothing() {
 #[test]
 fn a_log_that_was_never_synced_keeps_its_topic_id() {
     for power in [false, true] {
-        let mut node = Node::empty("t-0");
-        node.append(0);
+        let mut node = empty("t-0");
+        node.append_ten(0);
         node.crash(power);
         node.disk.edit("t-0/partition.metadata", |bytes| bytes[25] = b'x');
         assert_eq!(node.start().topic, TOPIC, "power loss: {power}");
@@ -459,19 +336,19 @@ fn a_log_that_was_never_synced_keeps_its_topic_id() {
 #[test]
 fn a_full_disk_only_delays_the_bound() {
     passes!("a durable bound does not fit the disk");
-    let mut node = Node::empty("u-0");
+    let mut node = Node::new(1, Options::default());
+    node.run(create(LogId(1), "u-0"));
     // There is room for a topic id, but not for a bound.
     let used = node.disk.used();
     node.disk.faults(|faults| faults.capacity = Some(used + 100));
-    node.log = LogId(1);
-    node.execute(StoreOp::Create { log: node.log, dir: DIR, name: "t-0".to_owned(), topic: TOPIC });
+    node.run(create(LOG, "t-0"));
     node.disk.faults(|faults| faults.capacity = None);
-    node.append(0);
+    node.append_ten(0);
     node.disk.faults(|faults| faults.capacity = Some(0));
-    assert_eq!(node.execute(StoreOp::Sync { log: node.log }), Stored::Synced { end: Offset(10) });
+    assert_eq!(node.sync(), Stored::Synced { end: Offset(10) });
     node.disk.faults(|faults| faults.capacity = None);
-    node.append(10);
-    node.execute(StoreOp::Sync { log: node.log });
+    node.append_ten(10);
+    node.sync();
     node.crash(false);
     node.disk.edit(&segment(0), |bytes| _ = bytes.pop());
     node.assert_corrupt("last batch");
@@ -480,17 +357,12 @@ fn a_full_disk_only_delays_the_bound() {
 #[test]
 fn the_segments_of_a_dropped_metadata_log_are_kept() {
     passes!("a segment of a corrupt metadata log is kept");
-    let mut node = Node::filled(METADATA_FOLDER);
+    let mut node = filled(METADATA_FOLDER);
     let path = format!("{METADATA_FOLDER}/{:020}.log", 0);
     let original = node.disk.content(&path);
-    node.execute(StoreOp::Save {
-        dir: DIR,
-        name: RECOVERY_FLOOR_FILE.to_owned(),
-        bytes: Bytes::from("0\n7 60\n"),
-    });
-    node.execute(StoreOp::Restart { log: node.log, at: Offset(0) });
-    node.crash(true);
-    assert_eq!(node.start().state.expect("it is empty").end, Offset(0));
+    node.run(save(RECOVERY_FLOOR_FILE, "0\n7 60\n"));
+    node.run(StoreOp::Restart { log: LOG, at: Offset(0) });
+    assert_eq!(node.restart(true).expect("it is empty").end, Offset(0));
     assert_eq!(node.disk.content(&format!("{path}.1.corrupt")), original);
 }
 
@@ -498,7 +370,7 @@ impl Node {
     /// Runs an operation whose sync fails, and restarts the process without a reboot.
     fn fail_sync_and_restart(&mut self, op: StoreOp) -> Offset {
         self.disk.faults(|faults| faults.failing_syncs = 1);
-        assert!(matches!(self.try_execute(op), Err(StoreFault::Offline { .. })));
+        assert!(matches!(self.try_run(op), Err(StoreFault::Offline { .. })));
         self.crash(false);
         self.start().state.expect("the page cache has the log").end
     }
@@ -506,25 +378,24 @@ impl Node {
 
 #[test]
 fn records_that_are_recovered_after_a_failed_sync_survive_a_power_loss() {
-    let mut node = Node::filled("t-0");
-    node.append(60);
-    assert_eq!(node.fail_sync_and_restart(StoreOp::Sync { log: node.log }), Offset(70));
-    node.crash(true);
-    assert_eq!(node.start().state.expect("recovery has made the records durable").end, Offset(70));
+    let mut node = filled("t-0");
+    node.append_ten(60);
+    assert_eq!(node.fail_sync_and_restart(StoreOp::Sync { log: LOG }), Offset(70));
+    assert_eq!(node.restart(true).expect("recovery has made the records durable").end, Offset(70));
 }
 
 #[test]
 fn a_truncation_that_is_recovered_after_a_failed_sync_survives_a_power_loss() {
-    let mut node = Node::filled("t-0");
-    let synced = node.disk.content(&segment(40)).expect("it is there").len();
-    node.append(60);
+    let mut node = filled("t-0");
+    let synced = node.content(&segment(40)).len();
+    node.append_ten(60);
     // The bound stays at offset 60, so the truncation syncs only the segment.
     node.slow
         .block_on(async { node.disk.open(&segment(40), Open::Existing).await?.sync().await })
         .expect("a healthy disk");
-    node.execute(StoreOp::Space { dir: DIR });
+    node.run(StoreOp::Space { dir: DIR });
     assert_eq!(
-        node.fail_sync_and_restart(StoreOp::Truncate { log: node.log, to: Offset(60) }),
+        node.fail_sync_and_restart(StoreOp::Truncate { log: LOG, to: Offset(60) }),
         Offset(60)
     );
     node.crash(true);
@@ -533,7 +404,7 @@ fn a_truncation_that_is_recovered_after_a_failed_sync_survives_a_power_loss() {
 
 #[test]
 fn a_log_whose_bound_is_corrupt_is_not_truncated() {
-    let mut node = Node::killed();
+    let mut node = killed();
     node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
     node.disk.edit(&segment(40), |bytes| bytes[70] ^= 1);
     node.assert_corrupt("a corrupt bound and batch");
@@ -542,10 +413,10 @@ fn a_log_whose_bound_is_corrupt_is_not_truncated() {
 
 #[test]
 fn a_corrupt_bound_of_an_intact_log_is_replaced() {
-    let mut node = Node::killed();
+    let mut node = killed();
     node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
     assert_eq!(node.start().state.expect("the segments are intact").end, Offset(60));
-    node.append(60);
+    node.append_ten(60);
     node.crash(false);
     node.disk.edit(&segment(40), |bytes| _ = bytes.pop());
     assert_eq!(node.start().state.expect("a torn tail").end, Offset(60));
@@ -553,12 +424,8 @@ fn a_corrupt_bound_of_an_intact_log_is_replaced() {
 
 #[test]
 fn a_corrupt_bound_makes_the_start_unclean() {
-    let mut node = Node::filled("t-0");
-    node.execute(StoreOp::Save {
-        dir: DIR,
-        name: EPOCH_FILE.to_owned(),
-        bytes: encode_epoch(1, Durability::Fsync),
-    });
+    let mut node = filled("t-0");
+    node.run(save(EPOCH_FILE, encode_epoch(1, Durability::Fsync)));
     node.crash(false);
     node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
     assert_eq!(node.start().state.expect("the segments are intact").end, Offset(60));
@@ -568,17 +435,12 @@ fn a_corrupt_bound_makes_the_start_unclean() {
 
 #[test]
 fn a_corrupt_bound_gives_a_voter_no_recovery_floor() {
-    let mut node = Node::filled(METADATA_FOLDER);
+    let mut node = filled(METADATA_FOLDER);
     node.crash(false);
     node.disk.edit(BOUNDS_FILE, |bytes| bytes[30] ^= 1);
     node.disk.edit(&format!("{METADATA_FOLDER}/{:020}.log", 40), |bytes| bytes[70] ^= 1);
     for _ in 0..2 {
-        let mut opened = node.slow.block_on(open(
-            vec![(DIR, AnyFs::new(node.disk.clone()))],
-            &identity(),
-            Options::default(),
-        ));
-        let dir = opened.dirs.remove(0).1.expect("it opens");
+        let dir = node.open().expect("it opens");
         assert!(dir.logs[0].state.is_err() && !dir.saved.contains_key(SYNCED_METADATA));
         node.crash(true);
     }
@@ -586,15 +448,10 @@ fn a_corrupt_bound_gives_a_voter_no_recovery_floor() {
 
 #[test]
 fn a_read_reports_corruption_only_if_it_keeps_failing() {
-    let mut node = Node::filled("t-0");
+    let mut node = filled("t-0");
     for (failures, is_corrupt) in [(2, false), (3, true)] {
         node.disk.faults(|faults| faults.failing_reads = failures);
-        let read = node.try_execute(StoreOp::Load {
-            log: node.log,
-            from: Offset(0),
-            until: Offset(60),
-            max_bytes: 1 << 20,
-        });
+        let read = node.try_run(load(0, 60, 1 << 20));
         assert!(
             if is_corrupt { matches!(read, Err(StoreFault::Damaged { .. })) } else { read.is_ok() },
             "{read:?}"

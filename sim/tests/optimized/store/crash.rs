@@ -1,7 +1,7 @@
 //! Random operations on a few logs, with crashes at any disk completion, against a model of what
 //! must and what may be there afterwards.
 
-use super::latency::Slow;
+use super::node::{DIR, Node, save, segment};
 use bytes::Bytes;
 use klamm_log::log::epochs::Epochs;
 use klamm_log::log::producers::Producers;
@@ -10,44 +10,35 @@ use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::StoreFault;
 use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{
-    BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
+    LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
 };
 use klamm_protocol::rng::{Rng, stream};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity as Producer, Payload, Records};
-use klamm_sim::world::decisions::Decider;
-use klamm_sim::world::disk::Disk;
-use klamm_store::{Identity, JOURNAL_FILES, MetaProperties, Opened, Options, Store, format, open};
-use klamm_sys::fs::AnyFs;
+use klamm_sim::world::disk::FaultCounts;
+use klamm_store::{JOURNAL_FILES, Options};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 
-const DIR: DirId = DirId(0);
 const ALL: Offset = Offset(i64::MAX);
+/// Small, so that indexes have entries and files are closed and opened again.
+const OPTIONS: Options = Options {
+    index_interval_bytes: 150,
+    index_run: 64,
+    open_files: 4,
+    recoveries: 2,
+    ..Options::DEFAULT
+};
 
 /// Statistics of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
     pub(crate) crashes: u64,
-    pub(crate) lost_writes: u64,
-    pub(crate) torn_writes: u64,
-    pub(crate) lost_names: u64,
+    pub(crate) disk: FaultCounts,
     pub(crate) truncations: u64,
     pub(crate) rolls: u64,
     pub(crate) synced_records: u64,
-}
-
-impl Stats {
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.crashes += other.crashes;
-        self.lost_writes += other.lost_writes;
-        self.torn_writes += other.torn_writes;
-        self.lost_names += other.lost_names;
-        self.truncations += other.truncations;
-        self.rolls += other.rolls;
-        self.synced_records += other.synced_records;
-    }
 }
 
 /// One log as the core would know it.
@@ -94,9 +85,7 @@ enum Pending {
 
 struct World {
     rng: Rng,
-    disk: Disk,
-    store: Option<Store>,
-    tickets: u64,
+    node: Node,
     next_log: u64,
     pending: BTreeMap<Ticket, Pending>,
     logs: Vec<Model>,
@@ -107,18 +96,13 @@ struct World {
     stats: Stats,
     /// Whether a sync was made to fail in this incarnation.
     failing: bool,
-    journal_bytes: u64,
 }
 
 /// Runs a seed, and returns the first violation, if any.
 pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
-    let slow = Slow::new(seed);
-    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
     let mut world = World {
         rng: stream(seed, "world"),
-        disk,
-        store: None,
-        tickets: 0,
+        node: Node::formatted(seed, Options { journal_bytes, ..OPTIONS }),
         next_log: 0,
         pending: BTreeMap::new(),
         logs: Vec::new(),
@@ -126,75 +110,58 @@ pub(crate) fn run(seed: u64, journal_bytes: u64) -> Result<Stats, String> {
         time: 1_000_000,
         stats: Stats::default(),
         failing: false,
-        journal_bytes,
     };
-    let properties = MetaProperties { owner: identity().clone(), directory: Uuid([1; 16]) };
-    slow.block_on(format(&AnyFs::new(world.disk.clone()), &properties))
-        .map_err(|error| error.to_string())?;
     for _ in 0..5 {
-        world.run_incarnation(&slow)?;
+        world.run_incarnation()?;
     }
-    let fault_counts = world.disk.fault_counts();
-    world.stats.lost_writes = fault_counts.lost_writes;
-    world.stats.torn_writes = fault_counts.torn_writes;
-    world.stats.lost_names = fault_counts.lost_names;
-    Ok(world.stats)
+    Ok(Stats { disk: world.node.disk.fault_counts(), ..world.stats })
 }
 
 impl World {
     /// One incarnation: a start, some operations, and a shutdown or crash.
-    fn run_incarnation(&mut self, slow: &Slow) -> Result<(), String> {
+    fn run_incarnation(&mut self) -> Result<(), String> {
         // Occasionally the power fails during recovery, a random number of times.
         while self.rng.random_bool(0.2) {
             let most = self.rng.random_range(0..200);
-            let opening = open(vec![(DIR, AnyFs::new(self.disk.clone()))], identity(), options());
-            let interrupted = slow.run(opening, most).is_none();
+            let interrupted = self.node.slow.run(self.node.opening(OPTIONS), most).is_none();
             self.crash(true);
             if !interrupted {
                 break;
             }
         }
-        let options =
-            Options { journal_bytes: self.journal_bytes, salt: self.tickets << 32, ..options() };
-        let Opened { store, mut dirs } =
-            slow.block_on(open(vec![(DIR, AnyFs::new(self.disk.clone()))], identity(), options));
-        self.store = Some(store);
+        self.node.options.salt = self.node.tickets << 32;
         let found =
-            dirs.remove(0).1.map_err(|why| format!("the directory does not open: {why}"))?;
-        self.compare(slow, found)?;
+            self.node.open().map_err(|why| format!("the directory does not open: {why}"))?;
+        self.compare(found)?;
         for log in 0..self.logs.len() {
-            self.search(slow, log)?;
+            self.search(log)?;
         }
         for _ in 0..self.rng.random_range(5..120) {
             let op = self.rng.random_range(0..100);
             self.issue(op);
             if self.rng.random_bool(0.5) {
                 let most = self.rng.random_range(0..40);
-                self.advance(slow, most)?;
+                self.advance(most)?;
             }
         }
-        self.end(slow)
+        self.end()
     }
 
-    fn end(&mut self, slow: &Slow) -> Result<(), String> {
+    fn end(&mut self) -> Result<(), String> {
         match self.rng.random_range(0..10) {
             0..7 => {
                 let most = self.rng.random_range(0..300);
-                self.advance(slow, most)?;
+                self.advance(most)?;
                 self.crash(true);
             }
             7 => {
                 self.crash(false);
             }
             8 => {
-                self.advance(slow, u64::MAX)?;
-                let store = self.store.take().expect("a store is open");
-                let closed = slow.block_on(store.close(Bytes::from_static(b"{}")));
-                if closed.iter().any(|(_, outcome)| outcome.is_err()) {
-                    return Err(format!("it does not close: {closed:?}"));
-                }
+                self.advance(u64::MAX)?;
+                self.node.close().map_err(|fault| format!("it does not close: {fault:?}"))?;
                 if let Some(left) =
-                    JOURNAL_FILES.iter().find(|name| self.disk.content(name).is_some())
+                    JOURNAL_FILES.iter().find(|name| self.node.disk.content(name).is_some())
                 {
                     return Err(format!("{left} is left after a clean shutdown"));
                 }
@@ -203,14 +170,14 @@ impl World {
                 }
             }
             _ => {
-                self.disk.faults(|faults| faults.failing_syncs = 1);
+                self.node.disk.faults(|faults| faults.failing_syncs = 1);
                 self.failing = true;
                 for _ in 0..3 {
                     self.issue(10);
                     self.issue(60);
                 }
-                self.advance(slow, u64::MAX)?;
-                self.disk.faults(|faults| faults.failing_syncs = 0);
+                self.advance(u64::MAX)?;
+                self.node.disk.faults(|faults| faults.failing_syncs = 0);
                 let power = self.rng.random_bool(0.25);
                 self.crash(power);
             }
@@ -219,10 +186,9 @@ impl World {
     }
 
     fn crash(&mut self, power: bool) {
-        self.store = None;
+        self.node.crash(power);
         self.failing = false;
         self.pending.clear();
-        self.disk = self.disk.crash(power);
         self.stats.crashes += 1;
         for log in &mut self.logs {
             if power {
@@ -232,9 +198,7 @@ impl World {
     }
 
     fn submit(&mut self, op: StoreOp, pending: Pending) {
-        self.tickets += 1;
-        self.pending.insert(Ticket(self.tickets), pending);
-        self.store.as_mut().expect("a store is open").start(Ticket(self.tickets), op);
+        self.pending.insert(self.node.submit(op), pending);
     }
 
     fn issue(&mut self, op: u32) {
@@ -320,10 +284,7 @@ impl World {
         self.submit(StoreOp::Append { log: log.id, at: first, batches }, pending);
         if let Some((name, epochs)) = checkpoint {
             self.logs[at].unsaved = false;
-            self.submit(
-                StoreOp::Save { dir: DIR, name, bytes: epochs.encode().into() },
-                Pending::Other,
-            );
+            self.submit(save(&name, epochs.encode()), Pending::Other);
         }
     }
 
@@ -334,7 +295,7 @@ impl World {
         let bytes = producers(&log.batches).encode();
         let name = format!("{}/{end:020}.snapshot", log.name);
         self.stats.rolls += 1;
-        self.submit(StoreOp::Save { dir: DIR, name, bytes }, Pending::Other);
+        self.submit(save(&name, bytes), Pending::Other);
         self.submit(StoreOp::Roll { log: id, at: Offset(end) }, Pending::Other);
     }
 
@@ -371,19 +332,16 @@ impl World {
         } else {
             format!("small-{n}")
         };
-        let bytes = Bytes::from(format!("content {}", self.tickets));
+        let bytes = Bytes::from(format!("content {}", self.node.tickets));
         self.saved.entry(name.clone()).or_insert_with(|| vec![None]).push(Some(bytes.clone()));
-        self.submit(
-            StoreOp::Save { dir: DIR, name: name.clone(), bytes: bytes.clone() },
-            Pending::Save { name, bytes },
-        );
+        self.submit(save(&name, bytes.clone()), Pending::Save { name, bytes });
     }
 
     /// Runs the store for at most `most` disk completions.
-    fn advance(&mut self, slow: &Slow, most: u64) -> Result<(), String> {
-        let mut store = self.store.take().expect("a store is open");
+    fn advance(&mut self, most: u64) -> Result<(), String> {
+        let store = self.node.store.as_mut().expect("a store is open");
         let mut done = Vec::new();
-        slow.run(
+        self.node.slow.run(
             async {
                 while store.outstanding().ops > 0 {
                     done.push(store.completion().await);
@@ -396,7 +354,6 @@ impl World {
         {
             done.push(more);
         }
-        self.store = Some(store);
         done.into_iter().try_for_each(|(ticket, outcome)| self.on_completion(ticket, outcome))
     }
 
@@ -440,7 +397,7 @@ impl World {
     }
 
     /// Compares the recovered state with what must and may be there, and continues from it.
-    fn compare(&mut self, slow: &Slow, found: FoundDir) -> Result<(), String> {
+    fn compare(&mut self, found: FoundDir) -> Result<(), String> {
         for (name, may) in &mut self.saved {
             let held = found.saved.get(name).cloned();
             if !may.contains(&held) {
@@ -471,20 +428,14 @@ impl World {
         }
         self.logs.clear();
         for (mut model, recovered) in models {
-            self.adopt(slow, &mut model, &recovered)
-                .map_err(|why| format!("{}: {why}", model.name))?;
+            self.adopt(&mut model, &recovered).map_err(|why| format!("{}: {why}", model.name))?;
             self.logs.push(model);
         }
         Ok(())
     }
 
     /// Reads the whole log, compares it with what must and may be there, and makes it the model's.
-    fn adopt(
-        &mut self,
-        slow: &Slow,
-        model: &mut Model,
-        recovered: &Recovered,
-    ) -> Result<(), String> {
+    fn adopt(&mut self, model: &mut Model, recovered: &Recovered) -> Result<(), String> {
         if recovered.end.0 < model.written {
             return Err(format!("ends at {}, but {} was durable", recovered.end, model.written));
         }
@@ -494,7 +445,7 @@ impl World {
                 recovered.start, model.start
             ));
         }
-        let read = self.read_all(slow, model.id, recovered)?;
+        let read = self.read_all(model.id, recovered)?;
         let must = model.written;
         for batch in &read {
             let base = batch.header().base_offset.0;
@@ -522,21 +473,11 @@ impl World {
         check_derived_state(model, recovered)
     }
 
-    fn read_all(
-        &mut self,
-        slow: &Slow,
-        log: LogId,
-        recovered: &Recovered,
-    ) -> Result<Vec<Batch>, String> {
-        let store = self.store.as_mut().expect("a store is open");
+    fn read_all(&mut self, log: LogId, recovered: &Recovered) -> Result<Vec<Batch>, String> {
         let mut read = Vec::new();
         let mut next = recovered.start;
         while next < recovered.end {
-            store.start(
-                Ticket(u64::MAX),
-                StoreOp::Load { log, from: next, until: ALL, max_bytes: 500 },
-            );
-            match slow.block_on(store.completion()).1 {
+            match self.node.try_run(StoreOp::Load { log, from: next, until: ALL, max_bytes: 500 }) {
                 Ok(Stored::Loaded(batches)) if !batches.is_empty() => {
                     for batch in batches {
                         if batch.header().base_offset != next {
@@ -559,17 +500,15 @@ impl World {
     }
 
     /// Searches the log by time.
-    fn search(&mut self, slow: &Slow, at: usize) -> Result<(), String> {
+    fn search(&mut self, at: usize) -> Result<(), String> {
         let log = self.logs[at].clone();
-        let store = self.store.as_mut().expect("a store is open");
         let there: Vec<&Batch> = log.batches.range(log.start..).map(|(_, batch)| batch).collect();
         for _ in 0..6.min(there.len()) {
             let some = there[self.rng.random_range(0..there.len())];
             let time = Timestamp(some.header().max_timestamp.0 + self.rng.random_range(-2..3));
             let from = Offset(self.rng.random_range(log.start..log.end));
-            store
-                .start(Ticket(u64::MAX), StoreOp::FindTime { log: log.id, time, from, until: ALL });
-            let Ok(Stored::Found(found)) = slow.block_on(store.completion()).1 else {
+            let search = StoreOp::FindTime { log: log.id, time, from, until: ALL };
+            let Ok(Stored::Found(found)) = self.node.try_run(search) else {
                 return Err("a search failed".into());
             };
             let records =
@@ -635,22 +574,6 @@ fn check_derived_state(model: &Model, recovered: &Recovered) -> Result<(), Strin
         }
     }
     Ok(())
-}
-
-fn identity() -> &'static Identity {
-    static IDENTITY: Identity = Identity { cluster: String::new(), node: BrokerId(1) };
-    &IDENTITY
-}
-
-/// Small, so that indexes have entries and files are closed and opened again.
-fn options() -> Options {
-    Options {
-        index_interval_bytes: 150,
-        index_run: 64,
-        open_files: 4,
-        recoveries: 2,
-        ..Options::DEFAULT
-    }
 }
 
 fn encoded(batch: &Batch) -> Vec<u8> {

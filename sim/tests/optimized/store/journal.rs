@@ -1,89 +1,65 @@
 //! The journal: what a commit costs, and what happens when the journal is corrupt, stale or does
 //! not fit the disk. `crash` covers random crashes.
 
-use super::latency::Slow;
+use super::node::{DIR, Node, create};
 use bytes::Bytes;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
-use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
-use klamm_protocol::passes;
-use klamm_sim::world::decisions::Decider;
-use klamm_sim::world::disk::Disk;
+use klamm_protocol::id::{LogId, Offset};
 use klamm_store::repair::Directory;
 use klamm_store::takeover::take_over;
-use klamm_store::{
-    BOUNDS_FILE, Identity, JOURNAL_FILES, MetaProperties, OpenError, Opened, Options, Store,
-    contract, format, open,
-};
-use klamm_sys::fs::{AnyFs, Fs as _, Open};
+use klamm_store::{BOUNDS_FILE, JOURNAL_FILES, OpenError, Options, contract};
+use klamm_sys::fs::{Fs as _, Open};
+use std::ops::{Deref, DerefMut};
 
-const DIR: DirId = DirId(0);
 const JOURNAL_BYTES: u64 = 64 << 10;
 
-struct Node {
-    slow: Slow,
-    disk: Disk,
-    store: Option<Store>,
+/// A node with a journal, whose logs all get the same appends.
+struct Logs {
+    node: Node,
     /// The end offset of each log.
     ends: Vec<i64>,
 }
 
-fn identity() -> Identity {
-    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+impl Deref for Logs {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl DerefMut for Logs {
+    fn deref_mut(&mut self) -> &mut Node {
+        &mut self.node
+    }
 }
 
 fn segment(log: usize) -> String {
     format!("t-{log}/{:020}.log", 0)
 }
 
-impl Node {
+impl Logs {
     fn new(seed: u64, logs: u64) -> Self {
-        let slow = Slow::new(seed);
-        let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
-        slow.block_on(format(
-            &AnyFs::new(disk.clone()),
-            &MetaProperties { owner: identity(), directory: Uuid([1; 16]) },
-        ))
-        .expect("a fresh disk");
-        let mut node = Self { slow, disk, store: None, ends: vec![0; logs as usize] };
-        node.start().expect("the directory opens");
-        node.run((0..logs).map(|log| StoreOp::Create {
-            log: LogId(log),
-            dir: DIR,
-            name: format!("t-{log}"),
-            topic: Uuid([2; 16]),
-        }));
-        node
+        let options = Options { journal_bytes: JOURNAL_BYTES, salt: 7, ..Options::DEFAULT };
+        let mut node = Node::new(seed, options);
+        node.run_all((0..logs).map(|log| create(LogId(log), &format!("t-{log}"))));
+        Self { node, ends: vec![0; logs as usize] }
     }
 
     /// Returns the end offset of each log, or why it is offline.
     fn start(&mut self) -> Result<Vec<Result<i64, StoreFault>>, OpenError> {
-        let Opened { store, mut dirs } = self.slow.block_on(open(
-            vec![(DIR, AnyFs::new(self.disk.clone()))],
-            &identity(),
-            Options { journal_bytes: JOURNAL_BYTES, salt: 7, ..Options::DEFAULT },
-        ));
-        self.store = Some(store);
-        Ok(dirs
-            .remove(0)
-            .1?
-            .logs
-            .into_iter()
-            .map(|log| log.state.map(|found| found.end.0))
-            .collect())
+        Ok(self.open()?.logs.into_iter().map(|log| log.state.map(|found| found.end.0)).collect())
     }
 
-    fn crash(&mut self, power: bool) {
-        self.store = None;
-        self.disk = self.disk.crash(power);
+    fn take_over(&self) {
+        self.slow
+            .block_on(take_over(&[self.fs()], DIR, &|_| false))
+            .expect("the takeover succeeds");
     }
 
-    /// Submits all operations at once. All must succeed.
-    fn run(&mut self, ops: impl IntoIterator<Item = StoreOp>) {
-        let store = self.store.as_mut().expect("it runs");
-        for _ in 0..ops.into_iter().map(|op| store.start(Ticket(1), op)).count() {
-            self.slow.block_on(store.completion()).1.expect("the operation succeeds");
-        }
+    fn has_damage(&self) -> bool {
+        self.slow.block_on(self.lock().check("t-0")).expect("the log is readable").is_some()
     }
 
     /// Appends a record to each log.
@@ -93,12 +69,12 @@ impl Node {
             at: Offset(*end),
             batches: vec![contract::batch(*end, 1, 1, 1000, value_bytes)],
         };
-        self.run((0..).zip(&self.ends).map(append).collect::<Vec<_>>());
+        self.node.run_all((0..).zip(&self.ends).map(append));
         self.ends.iter_mut().for_each(|end| *end += 1);
     }
 
     fn sync(&mut self) {
-        self.run((0..self.ends.len() as u64).map(|log| StoreOp::Sync { log: LogId(log) }));
+        self.node.run_all((0..self.ends.len() as u64).map(|log| StoreOp::Sync { log: LogId(log) }));
     }
 
     fn commit(&mut self, value_bytes: usize) {
@@ -123,7 +99,7 @@ impl Node {
 
 #[test]
 fn small_appends_sync_no_segment_and_large_ones_bypass_the_journal() {
-    let mut node = Node::new(1, 50);
+    let mut node = Logs::new(1, 50);
     node.commit(10);
     assert_eq!(node.unsynced_segments(), 50);
     let journal = node.disk.content(JOURNAL_FILES[0]);
@@ -134,7 +110,7 @@ fn small_appends_sync_no_segment_and_large_ones_bypass_the_journal() {
 #[test]
 fn the_journal_stays_within_its_size_and_its_reused_files_lose_nothing() {
     for seed in 0..10 {
-        let mut node = Node::new(seed, 8);
+        let mut node = Logs::new(seed, 8);
         for round in 0..20 + 7 * seed {
             node.commit(50 * (round as usize % 11));
             let bytes: usize = JOURNAL_FILES
@@ -153,7 +129,7 @@ fn the_journal_stays_within_its_size_and_its_reused_files_lose_nothing() {
 #[test]
 fn a_corrupt_journal_is_harmless_if_the_segments_are_intact_and_is_reported_otherwise() {
     for (at, are_segments_lost) in (0..200).step_by(7).flat_map(|at| [(at, false), (at, true)]) {
-        let mut node = Node::new(1, 1);
+        let mut node = Logs::new(1, 1);
         (0..3).for_each(|_| node.commit(10));
         if are_segments_lost {
             node.lose_segments()
@@ -177,12 +153,12 @@ fn a_corrupt_journal_is_harmless_if_the_segments_are_intact_and_is_reported_othe
 fn on_a_full_disk_a_sync_falls_back_to_the_segment_and_logs_can_be_deleted() {
     passes!("a commit of the journal does not fit the disk");
     passes!("a journal file is emptied on a full disk");
-    let mut node = Node::new(1, 2);
+    let mut node = Logs::new(1, 2);
     node.append(10);
     node.disk.faults(|faults| faults.capacity = Some(0));
     node.sync();
     assert_eq!(node.unsynced_segments(), 0);
-    node.run([StoreOp::Delete { log: LogId(1), aside: false }]);
+    node.run_all([StoreOp::Delete { log: LogId(1), aside: false }]);
     node.ends.pop();
     node.crash(true);
     node.disk.faults(|faults| faults.make_room());
@@ -191,7 +167,7 @@ fn on_a_full_disk_a_sync_falls_back_to_the_segment_and_logs_can_be_deleted() {
 
 #[test]
 fn a_replay_that_does_not_fit_the_disk_keeps_the_journal_for_the_next_start() {
-    let mut node = Node::new(1, 2);
+    let mut node = Logs::new(1, 2);
     node.commit(10);
     node.lose_segments();
     node.disk.faults(|faults| faults.capacity = Some(0));
@@ -205,10 +181,10 @@ fn a_replay_that_does_not_fit_the_disk_keeps_the_journal_for_the_next_start() {
 
 #[test]
 fn a_quiet_journal_is_checkpointed_after_a_minute() {
-    let mut node = Node::new(1, 3);
+    let mut node = Logs::new(1, 3);
     node.commit(10);
     let mut wait = |seconds| {
-        (0..seconds).for_each(|_| node.run([StoreOp::Space { dir: DIR }]));
+        (0..seconds).for_each(|_| node.run_all([StoreOp::Space { dir: DIR }]));
         node.unsynced_segments()
     };
     assert_eq!(wait(59), 3);
@@ -217,7 +193,7 @@ fn a_quiet_journal_is_checkpointed_after_a_minute() {
 
 #[test]
 fn replay_rewrites_what_a_failed_sync_has_left_only_in_the_page_cache() {
-    let mut node = Node::new(1, 1);
+    let mut node = Logs::new(1, 1);
     node.commit(10);
     node.crash(false);
     node.disk.forget_writes(&segment(0));
@@ -229,7 +205,7 @@ fn replay_rewrites_what_a_failed_sync_has_left_only_in_the_page_cache() {
 #[test]
 fn a_corrupt_compaction_checkpoint_does_not_keep_a_sealed_segment_from_being_restored() {
     for kept_batches in 0..2 {
-        let mut node = Node::new(1, 1);
+        let mut node = Logs::new(1, 1);
         (0..2).for_each(|_| node.commit(10));
         node.crash(false);
         node.disk.edit(&segment(0), |bytes| bytes.truncate(bytes.len() / 2 * kept_batches));
@@ -244,33 +220,28 @@ fn a_corrupt_compaction_checkpoint_does_not_keep_a_sealed_segment_from_being_res
 
 #[test]
 fn a_repair_sees_the_records_that_only_the_journal_has() {
-    let mut node = Node::new(1, 1);
+    let mut node = Logs::new(1, 1);
     node.commit(10);
     node.lose_segments();
-    let damage = node.slow.block_on(async {
-        Directory::lock(AnyFs::new(node.disk.clone())).await?.check("t-0").await
-    });
-    assert!(damage.expect("the log is readable").is_none());
+    assert!(!node.has_damage());
     node.assert_recovers();
 }
 
 #[test]
 fn a_journal_is_not_replayed_over_what_kafka_has_written_since() {
-    let mut node = Node::new(1, 1);
+    let mut node = Logs::new(1, 1);
     node.commit(10);
     node.crash(false);
     let kafkas: Vec<u8> = contract::batch(0, 2, 5, 2000, 10).pieces().flatten().copied().collect();
     node.disk.edit(&segment(0), |bytes| bytes.clone_from(&kafkas));
-    node.slow
-        .block_on(take_over(&[AnyFs::new(node.disk.clone())], DIR, &|_| false))
-        .expect("the takeover succeeds");
+    node.take_over();
     assert_eq!(
         (node.start(), node.disk.content(&segment(0))),
         (Ok(vec![Ok(5)]), Some(kafkas.into()))
     );
 }
 
-impl Node {
+impl Logs {
     /// The first log has one synced record, and two that only the journal has. Then its files
     /// disappear, and are returned.
     fn unmounted() -> (Self, Vec<(String, Bytes)>) {
@@ -308,12 +279,9 @@ impl Node {
 
 #[test]
 fn a_check_changes_no_file() {
-    let (mut node, files) = Node::unmounted();
+    let (mut node, files) = Logs::unmounted();
     let before = node.files(|_| true);
-    let damage = node.slow.block_on(async {
-        Directory::lock(AnyFs::new(node.disk.clone())).await?.check("t-0").await
-    });
-    assert!(damage.expect("the log is readable").is_some());
+    assert!(node.has_damage());
     assert!(node.files(|_| true) == before);
     node.mount(&files);
     node.assert_recovers();
@@ -323,7 +291,7 @@ fn a_check_changes_no_file() {
 fn the_entries_of_a_log_whose_files_are_missing_wait_for_them_while_other_logs_are_served() {
     // An earlier start on the bare mount point can have left an empty segment.
     for left in [vec![], vec![(segment(0), Bytes::new())]] {
-        let (mut node, files) = Node::unmounted();
+        let (mut node, files) = Logs::unmounted();
         node.mount(&left);
         for _ in 0..3 {
             let ends = node.start().expect("the directory opens");
@@ -338,18 +306,16 @@ fn the_entries_of_a_log_whose_files_are_missing_wait_for_them_while_other_logs_a
 
 #[test]
 fn waiting_entries_are_not_replayed_into_a_log_that_has_been_replaced() {
-    let replacements: [fn(&mut Node); 3] = [
-        |node| node.run([StoreOp::Restart { log: LogId(0), at: Offset(0) }]),
-        |node| node.run([StoreOp::Delete { log: LogId(0), aside: false }]),
+    let replacements: [fn(&mut Logs); 3] = [
+        |node| node.run_all([StoreOp::Restart { log: LogId(0), at: Offset(0) }]),
+        |node| node.run_all([StoreOp::Delete { log: LogId(0), aside: false }]),
         |node| {
             node.crash(false);
-            node.slow
-                .block_on(take_over(&[AnyFs::new(node.disk.clone())], DIR, &|_| false))
-                .expect("the takeover succeeds");
+            node.take_over();
         },
     ];
     for replace in replacements {
-        let (mut node, _) = Node::unmounted();
+        let (mut node, _) = Logs::unmounted();
         node.start().expect("the directory opens");
         assert_eq!(node.files(|path| path.starts_with("journal-")).len(), 1);
         replace(&mut node);
@@ -360,9 +326,9 @@ fn waiting_entries_are_not_replayed_into_a_log_that_has_been_replaced() {
 
 #[test]
 fn a_repair_sets_waiting_entries_aside() {
-    let (mut node, _) = Node::unmounted();
+    let (mut node, _) = Logs::unmounted();
     let kept = node.slow.block_on(async {
-        let dir = Directory::lock(AnyFs::new(node.disk.clone())).await?;
+        let dir = Directory::lock(node.fs()).await?;
         dir.repair(&dir.check("t-0").await?.expect("the records are missing")).await
     });
     assert_eq!(kept.expect("the repair succeeds"), ["journal-0.corrupt"]);
@@ -372,7 +338,7 @@ fn a_repair_sets_waiting_entries_aside() {
 #[test]
 fn a_corrupt_journal_is_kept_whichever_byte_is_wrong() {
     for at in (0..380).step_by(4) {
-        let mut node = Node::new(1, 1);
+        let mut node = Logs::new(1, 1);
         (0..3).for_each(|_| node.commit(20));
         node.lose_segments();
         node.disk.edit(JOURNAL_FILES[0], |bytes| bytes[at] ^= 1);
@@ -389,7 +355,7 @@ fn a_corrupt_journal_is_kept_whichever_byte_is_wrong() {
 fn the_frames_after_a_corrupt_one_are_replayed() {
     passes!("a journal has a corrupt frame");
     for frame in 0..2 {
-        let mut node = Node::new(1, 1);
+        let mut node = Logs::new(1, 1);
         (0..3).for_each(|_| node.commit(1000));
         node.crash(false);
         node.disk.edit(&segment(0), |bytes| bytes.truncate(bytes.len() / 3 * 2));
@@ -402,11 +368,10 @@ fn the_frames_after_a_corrupt_one_are_replayed() {
 #[test]
 fn a_checkpoint_that_erases_part_of_a_header_leaves_no_corrupt_journal() {
     for seed in 0..40 {
-        let mut node = Node::new(seed, 1);
+        let mut node = Logs::new(seed, 1);
         (0..2).for_each(|_| node.commit(10));
         node.disk.faults(|faults| faults.failing_writes = 1);
-        let closed =
-            node.slow.block_on(node.store.take().expect("it runs").close(Default::default()));
+        let closed = node.close();
         assert!(format!("{closed:?}").contains("resetting journal-0"), "{closed:?}");
         node.crash(false);
         node.assert_recovers();
@@ -416,7 +381,7 @@ fn a_checkpoint_that_erases_part_of_a_header_leaves_no_corrupt_journal() {
 
 #[test]
 fn a_torn_journal_is_not_kept() {
-    let mut node = Node::new(1, 1);
+    let mut node = Logs::new(1, 1);
     (0..2).for_each(|_| node.commit(1000));
     node.crash(false);
     node.disk.edit(JOURNAL_FILES[0], |bytes| bytes.truncate(1536));
@@ -427,7 +392,7 @@ fn a_torn_journal_is_not_kept() {
 #[test]
 fn a_corrupt_frame_is_reported_even_if_a_power_loss_has_taken_the_bound() {
     for (frame, is_bound_flushed) in [(0, false), (1, false), (1, true)] {
-        let mut node = Node::new(1, 1);
+        let mut node = Logs::new(1, 1);
         node.commit(1000);
         let bounds =
             node.disk.content(BOUNDS_FILE).filter(|_| is_bound_flushed).unwrap_or_default();

@@ -1,23 +1,16 @@
 //! Producer state that a replay of the remaining segments cannot supply, or that a snapshot lacks.
 
-use super::full::{Full, create};
+use super::node::record;
+use super::node::{LOG, Node, create, save};
 use bytes::Bytes;
 use klamm_log::log::producers::{Producers, Verdict};
 use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::passes;
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::records::marker::Marker;
-
-const LOG: LogId = LogId(1);
-
-fn record() -> BatchBuilder {
-    let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(Timestamp(1), &Payload { key: None, value: None, headers: Vec::new() });
-    builder
-}
+use klamm_store::Options;
 
 fn identity(producer: i64) -> Identity {
     Identity { id: ProducerId(producer), epoch: ProducerEpoch(0), sequence: Sequence(0) }
@@ -25,33 +18,25 @@ fn identity(producer: i64) -> Identity {
 
 /// The only batch of the producer whose id is `offset`.
 fn batch(offset: i64) -> Batch {
-    record().finish(identity(offset)).stamp(Offset(offset), LeaderEpoch(0))
+    record(1, None, None).finish(identity(offset)).stamp(Offset(offset), LeaderEpoch(0))
 }
 
-fn save_snapshot(store: &mut Full, at: i64, bytes: Bytes) {
-    store.execute_ok(StoreOp::Save {
-        dir: DirId(0),
-        name: format!("t-0/{at:020}.snapshot"),
-        bytes,
-    });
+fn save_snapshot(store: &mut Node, at: i64, bytes: Bytes) {
+    store.run(save(&format!("t-0/{at:020}.snapshot"), bytes));
 }
 
 /// Segments at 2 and 4, of which the first has no snapshot. The segment at 0 is deleted.
-fn without_first_snapshot(snapshot: i64) -> Full {
-    let (mut store, mut producers) = (Full::new(1), Producers::default());
-    store.execute_ok(create(LOG));
+fn without_first_snapshot(snapshot: i64) -> Node {
+    let (mut store, mut producers) = (Node::new(1, Options::default()), Producers::default());
+    store.run(create(LOG, "t-0"));
     for at in [0, 2] {
-        store.execute_ok(StoreOp::Append {
-            log: LOG,
-            at: Offset(at),
-            batches: vec![batch(at), batch(at + 1)],
-        });
-        store.execute_ok(StoreOp::Roll { log: LOG, at: Offset(at + 2) });
+        store.append(at, [batch(at), batch(at + 1)]);
+        store.roll(at + 2);
     }
-    store.execute_ok(StoreOp::Sync { log: LOG });
+    store.sync();
     (0..snapshot).for_each(|at| producers.replay_batch(&batch(at)));
     save_snapshot(&mut store, snapshot, producers.encode());
-    store.execute_ok(StoreOp::Discard { log: LOG, start: Offset(2), below: Offset(2) });
+    store.run(StoreOp::Discard { log: LOG, start: Offset(2), below: Offset(2) });
     store
 }
 
@@ -67,12 +52,12 @@ fn duplicates(producers: &Producers) -> Vec<i64> {
 fn a_truncation_below_all_snapshots_keeps_the_producers_of_deleted_segments() {
     passes!("the producer snapshot of the first segment is derived from a later one");
     let mut store = without_first_snapshot(4);
-    let Ok(Stored::Reopened(log)) = store.execute(StoreOp::Truncate { log: LOG, to: Offset(3) })
+    let Ok(Stored::Reopened(log)) = store.try_run(StoreOp::Truncate { log: LOG, to: Offset(3) })
     else {
         panic!("not truncated")
     };
     assert_eq!(duplicates(&log.producers), [0, 1, 2]);
-    assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2]);
+    assert_eq!(duplicates(&store.restart(true).expect("it is intact").producers), [0, 1, 2]);
 }
 
 #[test]
@@ -80,19 +65,19 @@ fn a_truncation_without_space_for_the_first_snapshot_changes_nothing_and_can_be_
     let mut store = without_first_snapshot(4);
     let truncate = StoreOp::Truncate { log: LOG, to: Offset(3) };
     store.assert_rejected(truncate.clone());
-    let Ok(Stored::Reopened(log)) = store.execute_on_full_disk(StoreOp::Reopen { log: LOG }) else {
+    let Ok(Stored::Reopened(log)) = store.run_on_full_disk(StoreOp::Reopen { log: LOG }) else {
         panic!("not reopened")
     };
     assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![0, 1, 2, 3]));
-    store.execute_ok(truncate);
-    assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2]);
+    store.run(truncate);
+    assert_eq!(duplicates(&store.restart(true).expect("it is intact").producers), [0, 1, 2]);
 }
 
 #[test]
 fn a_log_that_lost_its_tail_keeps_the_producers_of_deleted_segments() {
     let mut store = without_first_snapshot(6);
-    store.execute_ok(StoreOp::Reopen { log: LOG });
-    assert_eq!(duplicates(&store.found(true).state.expect("it is intact").producers), [0, 1, 2, 3]);
+    store.run(StoreOp::Reopen { log: LOG });
+    assert_eq!(duplicates(&store.restart(true).expect("it is intact").producers), [0, 1, 2, 3]);
 }
 
 /// The snapshot of format version 5 after one aborted transaction of producer 7, which compaction
@@ -121,31 +106,21 @@ fn lost_aborts_are_found_again_after_their_producer_has_expired() {
 /// What recovery finds in a log with one aborted transaction, this snapshot at its end, and these
 /// small files.
 fn recovered_aborts(snapshot: Bytes, files: &[(&str, &'static str)]) -> Vec<(i64, i64)> {
-    let mut store = Full::new(1);
-    store.execute_ok(create(LOG));
+    let mut store = Node::new(1, Options::default());
+    store.run(create(LOG, "t-0"));
     let marker = Marker {
         producer: ProducerId(7),
         epoch: ProducerEpoch(0),
         is_commit: false,
         coordinator_epoch: 0,
     };
-    let batches = [record().finish_transactional(identity(7)), marker.batch(Timestamp(1))];
-    let batches = batches
-        .iter()
-        .zip(0..)
-        .map(|(batch, at)| batch.stamp(Offset(at), LeaderEpoch(0)))
-        .collect();
-    store.execute_ok(StoreOp::Append { log: LOG, at: Offset(0), batches });
-    store.execute_ok(StoreOp::Sync { log: LOG });
+    let batches =
+        [record(1, None, None).finish_transactional(identity(7)), marker.batch(Timestamp(1))];
+    store.append(0, batches.iter().zip(0..).map(|(it, at)| it.stamp(Offset(at), LeaderEpoch(0))));
+    store.sync();
     save_snapshot(&mut store, 2, snapshot);
-    for (name, text) in files.iter() {
-        store.execute_ok(StoreOp::Save {
-            dir: DirId(0),
-            name: (*name).to_owned(),
-            bytes: (*text).into(),
-        });
-    }
-    let log = store.found(false).state.expect("it is intact");
+    files.iter().for_each(|(name, text)| _ = store.run(save(name, *text)));
+    let log = store.restart(false).expect("it is intact");
     assert_eq!(log.snapshot, Some(Offset(2)));
     log.producers
         .transactions()
@@ -163,16 +138,16 @@ fn a_log_that_has_lost_its_only_snapshot_opens_only_at_the_second_attempt() {
         store.disk.remove_externally(&format!("t-0/{:020}.snapshot", 4));
         store
     };
-    assert!(without_snapshots().found(true).state.is_err_and(|fault| fault.is_loss_of_snapshots()));
+    assert!(without_snapshots().restart(true).is_err_and(|fault| fault.is_loss_of_snapshots()));
     let mut store = without_snapshots();
     assert!(
         store
-            .execute(StoreOp::Reopen { log: LOG })
+            .try_run(StoreOp::Reopen { log: LOG })
             .is_err_and(|fault| fault.is_loss_of_snapshots())
     );
-    let Ok(Stored::Reopened(log)) = store.execute(StoreOp::Reopen { log: LOG }) else {
+    let Ok(Stored::Reopened(log)) = store.try_run(StoreOp::Reopen { log: LOG }) else {
         panic!("not reopened")
     };
     assert_eq!((log.end, duplicates(&log.producers)), (Offset(4), vec![2, 3]));
-    assert!(store.found(true).state.is_ok());
+    assert!(store.restart(true).is_ok());
 }

@@ -1,23 +1,21 @@
 //! A directory as Apache Kafka leaves it is taken over, with a crash at each disk completion. Its
 //! transactions must come out as they were written.
 
-use super::latency::Slow;
+use super::node::record;
+use super::node::{DIR, LOG, Node, clean, segment, terms};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_log::log::aborted::{AbortedTxn, index_path};
 use klamm_log::log::clean::CleanOptions;
 use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::{
-    BrokerId, DirId, LeaderEpoch, LogId, Offset, ProducerEpoch, ProducerId, Sequence, Ticket, Uuid,
-};
+use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{self, BatchBuilder, Payload};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::Identity;
 use klamm_protocol::wire::records::marker::Marker;
-use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;
 use klamm_store::takeover::{CLEANER_FILE, take_over};
-use klamm_store::{Identity, KAFKA_CLEAN_FILE, MetaProperties, Options, format, open, with_header};
-use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
+use klamm_store::{KAFKA_CLEAN_FILE, Options, with_header};
+use klamm_sys::fs::{File as _, Fs as _, Open};
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,17 +99,9 @@ impl KafkaDir {
             Marker { producer, epoch, is_commit, coordinator_epoch: 0 }.batch(time)
         } else {
             self.open.entry(producer).or_insert(Offset(offset));
-            let mut builder = BatchBuilder::new(Compression::None, None);
-            let key = Bytes::from((offset % 9).to_string());
-            builder.push(
-                time,
-                &Payload { key: Some(key.clone()), value: Some(key), headers: Vec::new() },
-            );
-            builder.finish_transactional(record::Identity {
-                id: producer,
-                epoch,
-                sequence: Sequence(0),
-            })
+            let key = Some(Bytes::from((offset % 9).to_string()));
+            let identity = Identity { id: producer, epoch, sequence: Sequence(0) };
+            record(offset, key.clone(), key).finish_transactional(identity)
         };
         let segment = self.files.entry(format!("{FOLDER}/{base:020}.log")).or_default();
         for piece in batch.stamp(Offset(offset), LeaderEpoch(0)).pieces() {
@@ -135,11 +125,6 @@ impl KafkaDir {
     }
 
     async fn write(&self, disk: &Disk) -> std::io::Result<()> {
-        format(
-            &AnyFs::new(disk.clone()),
-            &MetaProperties { owner: owner(), directory: Uuid([1; 16]) },
-        )
-        .await?;
         disk.create_dir(FOLDER).await?;
         for (path, content) in &self.files {
             let file = disk.open(path, Open::New).await?;
@@ -151,13 +136,8 @@ impl KafkaDir {
     }
 
     /// Opens the directory as klamm, and compares.
-    async fn verify(&self, disk: &Disk) -> Result<(), String> {
-        let found = open(vec![(DirId(0), AnyFs::new(disk.clone()))], &owner(), Options::default())
-            .await
-            .dirs
-            .remove(0)
-            .1
-            .expect("the directory opens");
+    fn verify(&self, node: &mut Node) -> Result<(), String> {
+        let (found, disk) = (node.open().expect("the directory opens"), &node.disk);
         let log = found.logs[0].state.as_ref().map_err(ToString::to_string)?;
         let transactions = log.producers.transactions();
         let open: BTreeMap<_, _> = (1..=3)
@@ -179,40 +159,51 @@ impl KafkaDir {
     }
 }
 
-fn owner() -> Identity {
-    Identity { cluster: "cluster".to_owned(), node: BrokerId(1) }
+fn prepared(seed: u64) -> (KafkaDir, Node) {
+    let (kafka, node) = (KafkaDir::new(seed), Node::formatted(seed, Options::default()));
+    node.slow.block_on(kafka.write(&node.disk)).expect("a healthy disk");
+    (kafka, node)
 }
 
-fn prepared(seed: u64) -> (KafkaDir, Slow, Disk) {
-    let (kafka, slow) = (KafkaDir::new(seed), Slow::new(seed));
-    let disk = Disk::new(Decider::of_seed(seed), 1, 0, slow.latency());
-    slow.block_on(kafka.write(&disk)).expect("a healthy disk");
-    (kafka, slow, disk)
+async fn taking_over(node: &Node, is_compacted: bool) {
+    take_over(&[node.fs()], DIR, &|_| is_compacted).await.unwrap();
+}
+
+/// A running node whose log is compacted.
+fn taken_over(seed: u64) -> Node {
+    let (_, node) = prepared(seed);
+    node.slow.block_on(taking_over(&node, true));
+    node.opened()
+}
+
+/// Compacts the sealed segments.
+fn compaction(dirty: Offset, wall: i64, segment_bytes: u64, key_bytes: usize) -> StoreOp {
+    let (wall, delete_retention_ms) = (Timestamp(wall), 1);
+    let terms = CleanOptions { wall, delete_retention_ms, segment_bytes, key_bytes, ..terms() };
+    clean(LOG, dirty, END - END % SEGMENT_OFFSETS, terms)
 }
 
 #[test]
 fn transactions_survive_a_takeover_that_a_crash_interrupts() {
     for seed in 0..12_u64 {
         for completions in 0.. {
-            let (kafka, slow, disk) = prepared(seed);
-            let run = |disk: Disk| async move {
-                take_over(&[AnyFs::new(disk)], DirId(0), &|_| seed.is_multiple_of(2)).await.unwrap()
-            };
-            let is_complete = slow.run(run(disk.clone()), completions).is_some();
-            let mut disk = disk.crash(completions % 4 != 0);
-            if disk.content(CLEANER_FILE).is_some() {
-                slow.block_on(run(disk.clone()));
+            let ((kafka, mut node), is_compacted) = (prepared(seed), seed.is_multiple_of(2));
+            let is_complete =
+                node.slow.run(taking_over(&node, is_compacted), completions).is_some();
+            node.crash(completions % 4 != 0);
+            if node.disk.content(CLEANER_FILE).is_some() {
+                node.slow.block_on(taking_over(&node, is_compacted));
             }
             assert_eq!(
-                disk.content("broker-epoch"),
+                node.disk.content("broker-epoch"),
                 seed.is_multiple_of(3)
                     .then(|| with_header("broker-epoch", "15 PageCache\n".into()))
             );
             for start in 1..=2 {
-                slow.block_on(kafka.verify(&disk)).unwrap_or_else(|why| {
+                kafka.verify(&mut node).unwrap_or_else(|why| {
                     panic!("seed {seed}, crash at {completions}, start {start}: {why}")
                 });
-                disk = disk.crash(true);
+                node.crash(true);
             }
             if is_complete {
                 break;
@@ -223,18 +214,18 @@ fn transactions_survive_a_takeover_that_a_crash_interrupts() {
 
 #[test]
 fn without_a_takeover_aborted_transactions_are_lost() {
-    let (kafka, slow, disk) = prepared(3);
-    assert!(slow.block_on(kafka.verify(&disk)).is_err());
+    let (kafka, mut node) = prepared(3);
+    assert!(kafka.verify(&mut node).is_err());
 }
 
 #[test]
 fn a_flipped_producer_or_marker_offset_in_kafkas_transaction_index_is_not_taken_over() {
     for (base, index) in KafkaDir::new(3).indexes {
         for at in (0..index.len()).filter(|at| [9, 25].contains(&(at % 34))) {
-            let (kafka, slow, disk) = prepared(3);
-            disk.edit(&index_path(FOLDER, Offset(base)), |bytes| bytes[at] ^= 1);
-            slow.block_on(take_over(&[AnyFs::new(disk.clone())], DirId(0), &|_| false)).unwrap();
-            assert_eq!(slow.block_on(kafka.verify(&disk)), Ok(()), "byte {at} of index {base}");
+            let (kafka, mut node) = prepared(3);
+            node.flip(&index_path(FOLDER, Offset(base)), at, 1);
+            node.slow.block_on(taking_over(&node, false));
+            assert_eq!(kafka.verify(&mut node), Ok(()), "byte {at} of index {base}");
         }
     }
 }
@@ -275,46 +266,19 @@ fn assert_indexes_match_segments(disk: &Disk, context: &str) -> usize {
 fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
     let mut removed_markers = 0;
     for seed in 0..24_u64 {
-        let (_, slow, disk) = prepared(seed);
-        slow.block_on(take_over(&[AnyFs::new(disk.clone())], DirId(0), &|_| true)).unwrap();
-        let mut store = slow
-            .block_on(open(
-                vec![(DirId(0), AnyFs::new(disk.clone()))],
-                &owner(),
-                Options::default(),
-            ))
-            .store;
-        let mut dirty = Offset::ZERO;
-        let before = assert_indexes_match_segments(&disk, "after the takeover");
+        let (mut node, mut dirty) = (taken_over(seed), Offset::ZERO);
+        let before = assert_indexes_match_segments(&node.disk, "after the takeover");
         for pass in 1..=8 {
             // With little memory for keys, a pass ends within a segment.
             let key_bytes = [70, 1 << 20][seed as usize % 2];
             let segment_bytes = [1, 1 << 20][seed as usize / 2 % 2];
-            let (wall, producers) = (Timestamp(1000 * pass), BTreeSet::new());
-            let terms = Box::new(CleanOptions {
-                wall,
-                delete_retention_ms: 1,
-                keeps_tombstones: false,
-                producers,
-                segment_bytes,
-                key_bytes,
-            });
-            store.start(
-                Ticket(pass as u64),
-                StoreOp::Clean {
-                    log: LogId(0),
-                    dirty,
-                    until: Offset(END - END % SEGMENT_OFFSETS),
-                    peers_cleaned: Offset(i64::MAX),
-                    terms,
-                },
-            );
-            let Ok(Stored::Cleaned(cleaned)) = slow.block_on(store.completion()).1 else {
+            let op = compaction(dirty, 1000 * pass, segment_bytes, key_bytes);
+            let Ok(Stored::Cleaned(cleaned)) = node.try_run(op) else {
                 panic!("seed {seed}: the pass failed")
             };
             dirty = cleaned.dirty;
             let markers =
-                assert_indexes_match_segments(&disk, &format!("seed {seed}, pass {pass}"));
+                assert_indexes_match_segments(&node.disk, &format!("seed {seed}, pass {pass}"));
             removed_markers += if pass == 8 { before - markers } else { 0 };
         }
     }
@@ -324,48 +288,16 @@ fn compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
 #[test]
 fn recovery_from_an_interrupted_compaction_leaves_the_transaction_indexes_as_kafka_needs_them() {
     for completions in 0.. {
-        let (_, slow, disk) = prepared(1);
-        slow.block_on(take_over(&[AnyFs::new(disk.clone())], DirId(0), &|_| true)).unwrap();
-        let mut store = slow
-            .block_on(open(
-                vec![(DirId(0), AnyFs::new(disk.clone()))],
-                &owner(),
-                Options::default(),
-            ))
-            .store;
+        let mut node = taken_over(1);
         // With little memory for keys, the pass ends within a segment that it merges with earlier
         // ones.
-        let (wall, producers) = (Timestamp(1000), BTreeSet::new());
-        let terms = CleanOptions {
-            wall,
-            delete_retention_ms: 1,
-            keeps_tombstones: false,
-            producers,
-            segment_bytes: 1 << 20,
-            key_bytes: 70,
-        };
-        let until = Offset(END - END % SEGMENT_OFFSETS);
-        store.start(
-            Ticket(1),
-            StoreOp::Clean {
-                log: LogId(0),
-                dirty: Offset::ZERO,
-                until,
-                peers_cleaned: Offset(i64::MAX),
-                terms: Box::new(terms),
-            },
-        );
-        let has_ended = slow.run(store.completion(), completions).is_some();
-        drop(store);
-        let disk = disk.crash(false);
-        slow.block_on(open(
-            vec![(DirId(0), AnyFs::new(disk.clone()))],
-            &owner(),
-            Options::default(),
-        ));
+        node.submit(compaction(Offset::ZERO, 1000, 1 << 20, 70));
+        let has_ended = node.completion_within(completions).is_some();
+        node.crash(false);
+        _ = node.open();
         assert_indexes_match_segments(
-            &disk,
-            &format!("a crash after {completions} disk operations"),
+            &node.disk,
+            &format!("a crash after {completions} operations"),
         );
         if has_ended {
             break;

@@ -3,7 +3,6 @@
 
 use super::*;
 use klamm_log::log::replaced;
-use klamm_sys::fs::AnyFs;
 
 const WHOLE: [i64; 7] = [0, 10, 20, 30, 40, 50, 60];
 
@@ -26,21 +25,16 @@ impl Node {
 
     /// Restarts the log at 0, and replicates it again up to `end`.
     fn re_replicate(&mut self, end: i64) {
-        self.execute(StoreOp::Restart { log: self.log, at: Offset(0) });
-        (0..end).step_by(10).for_each(|base| self.append(base));
-        self.execute(StoreOp::Sync { log: self.log });
-        self.execute(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", Offset(end - 1)) });
+        self.run(StoreOp::Restart { log: LOG, at: Offset(0) });
+        (0..end).step_by(10).for_each(|base| self.append_ten(base));
+        self.sync();
+        self.run(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", Offset(end - 1)) });
     }
 
     /// Returns the first offsets of the ranges that were restored, and of those that were lost.
     fn repair_from(&self, other: &Self) -> (Vec<i64>, Vec<i64>) {
-        let others = [other
-            .slow
-            .block_on(Directory::lock(AnyFs::new(other.disk.clone())))
-            .expect("the node is down")];
+        let (others, dir) = ([other.lock()], self.lock());
         self.slow.block_on(async {
-            let dir =
-                Directory::lock(AnyFs::new(self.disk.clone())).await.expect("the node is down");
             let damage = dir.check_with("t-0", &others).await.expect("readable").expect("corrupt");
             dir.repair(&damage).await.expect("repaired");
             let starts = |ranges: &[std::ops::Range<Offset>]| {
@@ -52,21 +46,22 @@ impl Node {
 
     /// Another node with the same log, whose disk runs on this node's clock.
     fn peer(&self) -> Self {
-        let mut peer = Self::empty_on(self.slow.clone(), "t-0");
-        peer.fill();
+        let (latency, slow) = (self.slow.latency(), self.slow.clone());
+        let mut peer = Self::formatted_on(latency, slow, 1, Options::default()).opened();
+        peer.run(create(LOG, "t-0"));
+        peer.fill_three_segments();
         peer
     }
 }
 
 #[test]
 fn replaced_segments_survive_a_power_loss_until_their_offsets_are_replicated() {
-    let mut node = Node::filled("t-0");
+    let mut node = filled("t-0");
     node.re_replicate(10);
-    node.crash(true);
-    assert_eq!(node.start().state.expect("it opens").end, Offset(10));
+    assert_eq!(node.restart(true).expect("it opens").end, Offset(10));
     assert_eq!(node.replaced(), 3);
     for (below, left) in [(Offset(39), 2), (Offset(60), 1), (replaced::ALL, 0)] {
-        node.execute(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", below) });
+        node.run(StoreOp::Remove { dir: DIR, name: replaced::path("t-0", below) });
         assert_eq!(node.replaced(), left);
     }
 }
@@ -74,8 +69,8 @@ fn replaced_segments_survive_a_power_loss_until_their_offsets_are_replicated() {
 #[test]
 fn a_restart_keeps_no_segment_below_its_offset() {
     for (at, kept) in [(20, 2), (45, 1), (60, 0)] {
-        let mut node = Node::filled("t-0");
-        node.execute(StoreOp::Restart { log: node.log, at: Offset(at) });
+        let mut node = filled("t-0");
+        node.run(StoreOp::Restart { log: LOG, at: Offset(at) });
         assert_eq!(node.replaced(), kept, "at {at}");
     }
 }
@@ -83,7 +78,7 @@ fn a_restart_keeps_no_segment_below_its_offset() {
 #[test]
 fn a_repair_takes_each_batch_from_a_replica_that_is_corrupt_elsewhere() {
     for (base, batch) in [0, 20, 40].into_iter().flat_map(|base| [(base, 0), (base, 1)]) {
-        let mut node = Node::killed();
+        let mut node = killed();
         let mut peer = node.peer();
         peer.crash(false);
         node.corrupt(base, batch);
@@ -96,7 +91,7 @@ fn a_repair_takes_each_batch_from_a_replica_that_is_corrupt_elsewhere() {
 
 #[test]
 fn a_repair_takes_a_missing_segment_from_replaced_segments() {
-    let mut node = Node::killed();
+    let mut node = killed();
     let mut peer = node.peer();
     peer.re_replicate(20);
     peer.crash(true);
@@ -107,7 +102,7 @@ fn a_repair_takes_a_missing_segment_from_replaced_segments() {
 
 #[test]
 fn a_repair_takes_the_intact_part_of_a_lost_range() {
-    let mut node = Node::killed();
+    let mut node = killed();
     let mut peer = node.peer();
     peer.crash(false);
     node.disk.remove_externally(&segment(20));
@@ -118,10 +113,9 @@ fn a_repair_takes_the_intact_part_of_a_lost_range() {
 
 #[test]
 fn a_compacted_log_gets_back_only_the_batch_that_it_had() {
-    let mut node = Node::empty("t-0");
-    let batches = [0, 20, 40, 50].map(|base| contract::batch(base, EPOCH, 10, 1000, 2)).into();
-    node.execute(StoreOp::Append { log: node.log, at: Offset(0), batches });
-    node.execute(StoreOp::Sync { log: node.log });
+    let mut node = empty("t-0");
+    node.append(0, [0, 20, 40, 50].map(|base| contract::batch(base, EPOCH, 10, 1000, 2)));
+    node.sync();
     node.crash(false);
     let mut peer = node.peer();
     peer.crash(false);
@@ -135,30 +129,20 @@ fn a_compacted_log_gets_back_only_the_batch_that_it_had() {
 
 #[test]
 fn replaced_segments_that_have_diverged_do_not_continue_the_log() {
-    let mut node = Node::filled("t-0");
+    let mut node = filled("t-0");
     node.re_replicate(40);
-    node.execute(StoreOp::Append {
-        log: node.log,
-        at: Offset(40),
-        batches: vec![contract::batch(40, EPOCH + 1, 10, 1000, 2)],
-    });
+    node.append(40, [contract::batch(40, EPOCH + 1, 10, 1000, 2)]);
     node.crash(false);
-    let offsets = node.slow.block_on(async {
-        Directory::lock(AnyFs::new(node.disk.clone())).await?.replaced_offsets("t-0").await
-    });
+    let offsets = node.slow.block_on(node.lock().replaced_offsets("t-0"));
     assert_eq!(offsets.expect("readable"), None);
 }
 
 #[test]
 fn a_repair_takes_nothing_from_a_replica_that_has_diverged_or_lost_the_same_batch() {
-    let mut node = Node::killed();
+    let mut node = killed();
     let mut peer = node.peer();
-    peer.execute(StoreOp::Truncate { log: peer.log, to: Offset(50) });
-    peer.execute(StoreOp::Append {
-        log: peer.log,
-        at: Offset(50),
-        batches: vec![contract::batch(50, EPOCH + 1, 10, 1000, 2)],
-    });
+    peer.run(StoreOp::Truncate { log: LOG, to: Offset(50) });
+    peer.append(50, [contract::batch(50, EPOCH + 1, 10, 1000, 2)]);
     peer.crash(false);
     [(0, 1), (40, 1)].into_iter().for_each(|(base, batch)| node.corrupt(base, batch));
     peer.corrupt(0, 1);
@@ -169,12 +153,11 @@ fn a_repair_takes_nothing_from_a_replica_that_has_diverged_or_lost_the_same_batc
 #[test]
 fn a_repair_puts_replaced_segments_back() {
     for end in [0, 20, 30, 50] {
-        let mut node = Node::filled("t-0");
+        let mut node = filled("t-0");
         node.re_replicate(end);
         node.crash(true);
+        let dir = node.lock();
         node.slow.block_on(async {
-            let dir =
-                Directory::lock(AnyFs::new(node.disk.clone())).await.expect("the node is down");
             assert_eq!(
                 dir.replaced_offsets("t-0").await.expect("readable"),
                 Some(Offset(end)..Offset(60))
