@@ -411,13 +411,9 @@ fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
 /// Runs `work` in this thread with the mutant enabled. A panic is returned as its message.
 fn catch_panic<T>(mutant: Option<Mutation>, work: impl FnOnce() -> T) -> Result<T, String> {
     set_mutant(mutant);
-    let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    let outcome = run::catch_panic(work);
     set_mutant(None);
-    outcome.map_err(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-            .unwrap_or_default()
-    })
+    outcome
 }
 
 /// The CPU time of this thread, if the system reports it.

@@ -236,22 +236,11 @@ fn log_lines(
     info: &RunInfo,
     omitted: &mut Vec<String>,
 ) -> Vec<(u64, u32, &'static str, String)> {
-    let mut notes: Vec<_> = if recording.notes.is_empty() {
-        info.notes
-            .iter()
-            .map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone()))
-            .collect()
-    } else {
-        recording
-            .notes
-            .iter()
-            .map(|note| (note.at, note.node, level_name(note.level), note.text.clone()))
-            .collect()
-    };
+    let notes = if recording.notes.is_empty() { &info.notes } else { &recording.notes };
     let without = notes.len().saturating_sub(NOTES_MAX);
-    notes.drain(..without);
     note_omitted(omitted, without, "oldest log lines");
-    notes
+    let kept = notes[without..].iter();
+    kept.map(|(at, node, level, text)| (*at, *node, level_name(*level), text.clone())).collect()
 }
 
 fn note_omitted(omitted: &mut Vec<String>, count: usize, what: &str) {

@@ -33,27 +33,18 @@ impl Finding {
     pub(super) fn of(recording: &Recording, info: &RunInfo) -> Option<Self> {
         // A violation that the runner or the oracle detects ends the run, but a client may have
         // detected one earlier.
-        if let Some((at, what)) = recording.client_violation.clone() {
-            return Some(Self {
-                at,
-                partition: track_in(recording, &what),
-                node: number_after(&what, "node "),
-                what,
-            });
-        }
-        let what = info.violations.first()?.clone();
-        let shown =
-            info.witness.as_ref().and_then(|witness| witness.ops.iter().map(|op| op.time).max());
-        let key = info.witness.as_ref().and_then(|witness| witness.key);
+        let (at, what, key) = if let Some((at, what)) = recording.client_violation.clone() {
+            (at, what, None)
+        } else {
+            let witness = info.witness.as_ref();
+            let shown = witness.and_then(|witness| witness.ops.iter().map(|op| op.time).max());
+            // A violation ends its run, unless only the complete history reveals it.
+            let at = shown.unwrap_or(recording.now.max(info.virtual_ns));
+            (at, info.violations.first()?.clone(), witness.and_then(|witness| witness.key))
+        };
         let partition =
             key.and_then(|key| track_of_key(recording, key)).or_else(|| track_in(recording, &what));
-        // A violation ends its run, unless only the complete history reveals it.
-        Some(Self {
-            at: shown.unwrap_or(recording.now.max(info.virtual_ns)),
-            partition,
-            node: number_after(&what, "node "),
-            what,
-        })
+        Some(Self { at, partition, node: number_after(&what, "node "), what })
     }
 }
 

@@ -6,11 +6,12 @@ use crate::world::actor::first_error;
 use klamm_explore::show;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::api::alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
-use klamm_protocol::wire::api::fetch::{FetchRequest, FetchResponse, PartitionData};
-use klamm_protocol::wire::api::produce::{ProduceRequest, ProduceResponse};
+use klamm_protocol::id::{PartitionIndex, Uuid};
+use klamm_protocol::wire::Records;
+use klamm_protocol::wire::api::fetch::PartitionData;
 use klamm_protocol::{Request, RequestHeader, Response};
 use std::collections::VecDeque;
+use std::fmt;
 
 /// The maximum number of messages. The oldest are dropped first.
 const KEPT_MAX: usize = 300_000;
@@ -87,7 +88,7 @@ impl Recording {
         header: &RequestHeader,
         body: &Request,
     ) {
-        let (parts, text) = self.describe_request(body);
+        let (parts, text) = (self.request_parts(body), self.describe_request(body));
         let api = header.api.name();
         self.messages.send(
             (link, true),
@@ -104,7 +105,7 @@ impl Recording {
         version: Option<i16>,
         body: &Response,
     ) {
-        let (parts, text) = self.describe_response(version, body);
+        let (parts, text) = (self.response_parts(body), self.describe_response(version, body));
         let api = body.api().name();
         self.messages.send(
             (link, false),
@@ -123,188 +124,126 @@ impl Recording {
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "only replication APIs are described")]
-    fn describe_request(&self, body: &Request) -> (Vec<(u16, String)>, String) {
+    fn describe_request(&self, body: &Request) -> String {
         match body {
-            Request::Fetch(fetch) => (self.fetch(fetch), String::new()),
-            Request::Produce(produce) => (self.produce(produce), format!("acks={}", produce.acks)),
-            Request::AlterPartition(requested) => (self.alter_partition(requested), String::new()),
+            Request::Produce(produce) => format!("acks={}", produce.acks),
             Request::Vote(vote) => {
                 let requested = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
-                let description = requested.map(|requested| {
-                    let pre = if requested.pre_vote { "pre-vote" } else { "vote" };
-                    format!(
-                        "{pre} for node {} in epoch {}, log end offset {}",
-                        requested.replica_id, requested.replica_epoch, requested.last_offset
-                    )
-                });
-                (Vec::new(), description.unwrap_or_default())
+                requested.map_or_else(String::new, |it| {
+                    let pre = if it.pre_vote { "pre-vote" } else { "vote" };
+                    let (node, epoch, end) = (it.replica_id, it.replica_epoch, it.last_offset);
+                    format!("{pre} for node {node} in epoch {epoch}, log end offset {end}")
+                })
             }
             Request::BeginQuorumEpoch(begin) => {
                 let begun = begin.topics.iter().flat_map(|topic| &topic.partitions).next();
-                (
-                    Vec::new(),
-                    begun
-                        .map(|begun| {
-                            format!(
-                                "node {} is the leader in epoch {}",
-                                begun.leader_id, begun.leader_epoch
-                            )
-                        })
-                        .unwrap_or_default(),
-                )
+                begun.map_or_else(String::new, |it| {
+                    format!("node {} is the leader in epoch {}", it.leader_id, it.leader_epoch)
+                })
             }
             Request::BrokerHeartbeat(heartbeat) => {
                 let wants = if heartbeat.want_fence { ", asks to be fenced" } else { "" };
-                (
-                    Vec::new(),
-                    format!("metadata offset {}{wants}", heartbeat.current_metadata_offset),
-                )
+                format!("metadata offset {}{wants}", heartbeat.current_metadata_offset)
             }
-            other => (Vec::new(), self.describe_group_request(other)),
+            other => self.describe_group_request(other),
         }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "only replication APIs are described")]
-    fn describe_response(
-        &self,
-        version: Option<i16>,
-        body: &Response,
-    ) -> (Vec<(u16, String)>, String) {
+    fn describe_response(&self, version: Option<i16>, body: &Response) -> String {
         match body {
-            Response::Fetch(fetch) => (self.fetched(fetch), describe_code(fetch.error_code)),
-            Response::Produce(produce) => (self.produced(produce), String::new()),
-            Response::AlterPartition(altered) => {
-                (self.partition_altered(altered), describe_code(altered.error_code))
-            }
-            Response::Vote(vote) => {
-                let result = vote.topics.iter().flat_map(|topic| &topic.partitions).next();
-                let description = result.map(|result| {
-                    format!(
-                        "{}, epoch {}",
-                        if result.vote_granted { "granted" } else { "refused" },
-                        result.leader_epoch
-                    )
-                });
-                (Vec::new(), description.unwrap_or_else(|| describe_code(vote.error_code)))
-            }
-            Response::BrokerHeartbeat(heartbeat) => {
-                (Vec::new(), describe_code(heartbeat.error_code))
-            }
-            other => {
-                let error = || version.map(|version| describe_code(first_error(version, other)));
-                (
-                    Vec::new(),
-                    Some(self.describe_group_response(other))
-                        .filter(|text| !text.is_empty())
-                        .or_else(error)
-                        .unwrap_or_default(),
-                )
-            }
+            Response::Fetch(fetch) => describe_code(fetch.error_code),
+            Response::Produce(_) => String::new(),
+            Response::AlterPartition(altered) => describe_code(altered.error_code),
+            Response::Vote(vote) => match vote.topics.iter().flat_map(|it| &it.partitions).next() {
+                Some(it) if it.vote_granted => format!("granted, epoch {}", it.leader_epoch),
+                Some(it) => format!("refused, epoch {}", it.leader_epoch),
+                None => describe_code(vote.error_code),
+            },
+            Response::BrokerHeartbeat(heartbeat) => describe_code(heartbeat.error_code),
+            other => match (self.describe_group_response(other), version) {
+                (text, Some(version)) if text.is_empty() => {
+                    describe_code(first_error(version, other))
+                }
+                (text, _) => text,
+            },
         }
     }
 
-    fn fetch(&self, fetch: &FetchRequest) -> Vec<(u16, String)> {
-        let all = fetch
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |requested| (topic, requested)));
-        let description = all.filter_map(|(topic, requested)| {
-            let number = self.number_of(topic.topic_id, &topic.topic, requested.partition)?;
-            Some((
-                number,
-                format!(
-                    "from offset {}, epoch {}",
-                    requested.fetch_offset, requested.current_leader_epoch
-                ),
-            ))
-        });
-        description.take(NAMED_MAX).collect()
+    fn request_parts(&self, body: &Request) -> Vec<(u16, String)> {
+        let mut parts = Parts(self, Vec::new());
+        if let Request::Fetch(fetch) = body {
+            for (topic, it) in flatten(&fetch.topics, |topic| &topic.partitions) {
+                let (offset, epoch) = (it.fetch_offset, it.current_leader_epoch);
+                let text = format_args!("from offset {offset}, epoch {epoch}");
+                parts.add((topic.topic_id, &topic.topic, it.partition), text);
+            }
+        } else if let Request::Produce(produce) = body {
+            for (topic, it) in flatten(&produce.topic_data, |topic| &topic.partition_data) {
+                let bytes = it.records.as_ref().map_or(0, Records::len);
+                parts.add((topic.topic_id, &topic.name, it.index), format_args!("{bytes} bytes"));
+            }
+        } else if let Request::AlterPartition(alter) = body {
+            for (topic, it) in flatten(&alter.topics, |topic| &topic.partitions) {
+                let isr = match it.new_isr_with_epochs.as_slice() {
+                    [] => show::list(&it.new_isr),
+                    named => show::list(named.iter().map(|state| state.broker_id)),
+                };
+                let text = format_args!(
+                    "proposes ISR {isr}, leader epoch {}, partition epoch {}",
+                    it.leader_epoch, it.partition_epoch
+                );
+                parts.add((topic.topic_id, "", it.partition_index), text);
+            }
+        }
+        parts.1
     }
 
-    fn fetched(&self, fetch: &FetchResponse) -> Vec<(u16, String)> {
-        let all = fetch
-            .responses
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |result| (topic, result)));
-        let description = all.filter_map(|(topic, result)| {
-            Some((
-                self.number_of(topic.topic_id, &topic.topic, result.partition_index)?,
-                describe_fetched(result),
-            ))
-        });
-        description.take(NAMED_MAX).collect()
+    fn response_parts(&self, body: &Response) -> Vec<(u16, String)> {
+        let mut parts = Parts(self, Vec::new());
+        let unless_error =
+            |code: ErrorCode, text| if code.is_none() { text } else { describe_code(code) };
+        if let Response::Fetch(fetch) = body {
+            for (topic, it) in flatten(&fetch.responses, |topic| &topic.partitions) {
+                let text = unless_error(it.error_code, describe_fetched(it));
+                parts.add((topic.topic_id, &topic.topic, it.partition_index), text);
+            }
+        } else if let Response::Produce(produce) = body {
+            for (topic, it) in flatten(&produce.responses, |topic| &topic.partition_responses) {
+                let text = unless_error(it.error_code, format!("at offset {}", it.base_offset));
+                parts.add((topic.topic_id, &topic.name, it.index), text);
+            }
+        } else if let Response::AlterPartition(altered) = body {
+            for (topic, it) in flatten(&altered.topics, |topic| &topic.partitions) {
+                let text =
+                    format!("ISR {}, partition epoch {}", show::list(&it.isr), it.partition_epoch);
+                parts.add(
+                    (topic.topic_id, "", it.partition_index),
+                    unless_error(it.error_code, text),
+                );
+            }
+        }
+        parts.1
     }
+}
 
-    fn produce(&self, produce: &ProduceRequest) -> Vec<(u16, String)> {
-        let all = produce
-            .topic_data
-            .iter()
-            .flat_map(|topic| topic.partition_data.iter().map(move |data| (topic, data)));
-        let description = all.filter_map(|(topic, data)| {
-            let bytes = data.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
-            Some((
-                self.number_of(topic.topic_id, &topic.name, data.index)?,
-                format!("{bytes} bytes"),
-            ))
-        });
-        description.take(NAMED_MAX).collect()
-    }
+/// The first recorded partitions of a message, each with a description.
+struct Parts<'a>(&'a Recording, Vec<(u16, String)>);
 
-    fn produced(&self, produce: &ProduceResponse) -> Vec<(u16, String)> {
-        let all = produce
-            .responses
-            .iter()
-            .flat_map(|topic| topic.partition_responses.iter().map(move |result| (topic, result)));
-        let description = all.filter_map(|(topic, result)| {
-            let text = if result.error_code.is_none() {
-                format!("at offset {}", result.base_offset)
-            } else {
-                describe_code(result.error_code)
-            };
-            Some((self.number_of(topic.topic_id, &topic.name, result.index)?, text))
-        });
-        description.take(NAMED_MAX).collect()
+impl Parts<'_> {
+    fn add(&mut self, (id, name, index): (Uuid, &str, PartitionIndex), text: impl fmt::Display) {
+        if self.1.len() < NAMED_MAX {
+            self.1.extend(self.0.number_of(id, name, index).map(|it| (it, text.to_string())));
+        }
     }
+}
 
-    fn alter_partition(&self, requested: &AlterPartitionRequest) -> Vec<(u16, String)> {
-        let all = requested
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |requested| (topic, requested)));
-        let description = all.filter_map(|(topic, requested)| {
-            let new: Vec<i32> = match requested.new_isr_with_epochs.as_slice() {
-                [] => requested.new_isr.iter().map(|id| id.0).collect(),
-                named => named.iter().map(|state| state.broker_id.0).collect(),
-            };
-            let text = format!(
-                "proposes ISR {}, leader epoch {}, partition epoch {}",
-                show::list(new),
-                requested.leader_epoch,
-                requested.partition_epoch
-            );
-            Some((self.number_of(topic.topic_id, "", requested.partition_index)?, text))
-        });
-        description.take(NAMED_MAX).collect()
-    }
-
-    fn partition_altered(&self, altered: &AlterPartitionResponse) -> Vec<(u16, String)> {
-        let all = altered
-            .topics
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(move |result| (topic, result)));
-        let description = all.filter_map(|(topic, result)| {
-            let isr: Vec<i32> = result.isr.iter().map(|id| id.0).collect();
-            let granted =
-                format!("ISR {}, partition epoch {}", show::list(isr), result.partition_epoch);
-            let text = if result.error_code.is_none() {
-                granted
-            } else {
-                describe_code(result.error_code)
-            };
-            Some((self.number_of(topic.topic_id, "", result.partition_index)?, text))
-        });
-        description.take(NAMED_MAX).collect()
-    }
+/// Each partition with its topic.
+fn flatten<'a, T, P: 'a>(
+    topics: &'a [T],
+    partitions: fn(&T) -> &Vec<P>,
+) -> impl Iterator<Item = (&'a T, &'a P)> {
+    topics.iter().flat_map(move |topic| partitions(topic).iter().map(move |it| (topic, it)))
 }
 
 fn describe_code(code: ErrorCode) -> String {
@@ -312,10 +251,7 @@ fn describe_code(code: ErrorCode) -> String {
 }
 
 fn describe_fetched(result: &PartitionData) -> String {
-    if !result.error_code.is_none() {
-        return describe_code(result.error_code);
-    }
-    let bytes = result.records.as_ref().map_or(0, klamm_protocol::wire::Records::len);
+    let bytes = result.records.as_ref().map_or(0, Records::len);
     let diverging = &result.diverging_epoch;
     if diverging.epoch.0 >= 0 {
         return format!(

@@ -90,20 +90,7 @@ pub(crate) struct RunEnd {
 impl Outcome {
     /// Checks the clients' history, unless a violation was already found.
     pub(crate) fn of(ending: RunEnd) -> Self {
-        let RunEnd {
-            seed,
-            mut violations,
-            workload,
-            side,
-            may_lose_unsynced,
-            is_unread,
-            trace,
-            virtual_ns,
-            failover_ns,
-            counts,
-            faults,
-            notes,
-        } = ending;
+        let RunEnd { mut violations, workload, side, is_unread, faults, .. } = ending;
         let history = workload.recorder.finish();
         violations.extend(workload.violations);
         violations.extend(side.violations);
@@ -117,27 +104,26 @@ impl Outcome {
             );
             let retained = without_deleted(&history, &workload.deleted);
             let mut found = check_history(&retained, &workload.group_processes, allow);
-            found.extend(check_reads(&side.recorder.finish(), may_lose_unsynced));
+            found.extend(check_reads(&side.recorder.finish(), ending.may_lose_unsynced));
             witness = found.first().map(|(_, witness)| witness.clone());
             violations.extend(found.into_iter().map(|(what, _)| what));
         }
-        let (acknowledged, trace, events) = (workload.acknowledged, trace.digest(), trace.events());
         let probes = probes();
         violations.extend(crate::check::corruption::unexplained(&probes, &faults));
         Self {
-            seed,
+            seed: ending.seed,
             violations,
             witness,
-            trace,
-            events,
-            virtual_ns,
-            failover_ns,
-            counts,
-            acknowledged,
+            trace: ending.trace.digest(),
+            events: ending.trace.events(),
+            virtual_ns: ending.virtual_ns,
+            failover_ns: ending.failover_ns,
+            counts: ending.counts,
+            acknowledged: workload.acknowledged,
             faults,
             probes,
             history,
-            notes,
+            notes: ending.notes,
         }
     }
 

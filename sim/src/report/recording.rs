@@ -53,15 +53,6 @@ pub(super) struct Band {
     pub(super) text: String,
 }
 
-/// A log line.
-#[derive(Clone, Debug)]
-pub(super) struct Note {
-    pub(super) at: u64,
-    pub(super) node: u32,
-    pub(super) level: Level,
-    pub(super) text: String,
-}
-
 /// The role of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ReplicaRole {
@@ -116,7 +107,8 @@ pub(crate) struct Recording {
     pub(super) now: u64,
     pub(super) state_changes: Vec<StateChange>,
     pub(super) bands: Vec<Band>,
-    pub(super) notes: Vec<Note>,
+    /// Time, node, level and text of each log line.
+    pub(super) notes: Vec<(u64, u32, Level, String)>,
     pub(super) tracks: Vec<Track>,
     index: SortedMap<PartitionId, usize>,
     applied: Offset,
@@ -194,7 +186,7 @@ impl Recording {
     /// Records a log line for a node.
     pub(crate) fn on_log_line(&mut self, at: u64, node: u32, level: Level, text: &str) {
         self.now = self.now.max(at);
-        self.notes.push(Note { at, node, level, text: text.to_owned() });
+        self.notes.push((at, node, level, text.to_owned()));
     }
 
     /// Records what an event has changed on a node, after the oracle has seen it.

@@ -5,7 +5,7 @@ use super::downsample;
 use super::finding::{self, Finding, Witness};
 use super::messages::{End, Message};
 use super::recording::{Band, Point, Recording, ReplicaRole, State, Track};
-use klamm_checker::history::Stage;
+use klamm_checker::history::{Mop, Record, Stage};
 use klamm_metadata::controller::image::Partition as Decided;
 use klamm_protocol::collections::{SharedSort as _, SortedSet};
 use klamm_protocol::id::BrokerId;
@@ -60,10 +60,8 @@ pub(super) fn story(
             lines.extend(replica_transitions(*node, points));
         }
         let name = track.name.split(' ').next().unwrap_or_default();
-        let notes = recording.notes.iter().filter(|note| finding::names(&note.text, name));
-        lines.extend(
-            notes.map(|note| Line::new(note.at, Some(note.node), "note", note.text.clone())),
-        );
+        let notes = recording.notes.iter().filter(|(.., text)| finding::names(text, name));
+        lines.extend(notes.map(|(at, node, _, text)| Line::new(*at, Some(*node), "note", text)));
     }
     let nodes: BTreeSet<u32> =
         track.map(|track| track.replicas.keys().copied().collect()).unwrap_or_default();
@@ -315,8 +313,7 @@ fn witness_lines(witness: &Witness) -> Vec<Line> {
 }
 
 /// Describes an operation. For a poll, lists only the affected records.
-fn describe_mop(mop: &klamm_checker::history::Mop, witness: &Witness) -> String {
-    use klamm_checker::history::Mop;
+fn describe_mop(mop: &Mop, witness: &Witness) -> String {
     match mop {
         Mop::Send { key, offset, value } => {
             let at = offset.map(|offset| format!(" at offset {}", offset.0)).unwrap_or_default();
@@ -325,47 +322,31 @@ fn describe_mop(mop: &klamm_checker::history::Mop, witness: &Witness) -> String 
         Mop::Poll(None) => String::new(),
         Mop::Poll(Some(polled)) => {
             let mut text = String::new();
-            for (key, records) in polled
-                .iter()
-                .filter(|(key, _)| witness.key.is_none_or(|matching| matching == **key))
+            for (key, records) in
+                polled.iter().filter(|it| witness.key.is_none_or(|key| key == *it.0))
             {
-                let is_match = |record: &&klamm_checker::history::Record| {
+                let is_match = |record: &&Record| {
                     witness.values.contains(&record.value)
                         || record.offset.is_some_and(|offset| witness.offsets.contains(&offset))
                 };
-                let matching: Vec<String> =
-                    records.iter().filter(is_match).take(8).map(describe_record).collect();
-                let ends = [records.first(), records.last()]
+                let [first, last] = [records.first(), records.last()]
                     .map(|record| record.map(describe_record).unwrap_or_default());
-                let _ = write!(
-                    text,
-                    "of key {}: {} records, {} to {}",
-                    key.0,
-                    records.len(),
-                    ends[0],
-                    ends[1]
-                );
-                let _ = write!(
-                    text,
-                    "{}; ",
-                    if matching.is_empty() {
-                        String::new()
-                    } else {
-                        format!(", including {}", matching.join(", "))
-                    }
-                );
+                let _ =
+                    write!(text, "of key {}: {} records, {first} to {last}", key.0, records.len());
+                for (at, record) in records.iter().filter(is_match).take(8).enumerate() {
+                    text += if at == 0 { ", including " } else { ", " };
+                    text += &describe_record(record);
+                }
+                text += "; ";
             }
             text
         }
     }
 }
 
-fn describe_record(record: &klamm_checker::history::Record) -> String {
-    format!(
-        "value {}{}",
-        record.value.0,
-        record.offset.map(|offset| format!(" at {}", offset.0)).unwrap_or_default()
-    )
+fn describe_record(record: &Record) -> String {
+    let at = record.offset.map(|offset| format!(" at {}", offset.0)).unwrap_or_default();
+    format!("value {}{at}", record.value.0)
 }
 
 /// The partition's last acknowledgements, and the last ones of records that no running replica has
@@ -377,42 +358,23 @@ fn acknowledged(recording: &Recording, number: usize, until: u64) -> Vec<Line> {
         .values()
         .filter_map(|points| points[..points.partition_point(|point| point.at <= until)].last());
     let end = end.map(|point| point.end).max().unwrap_or(0);
-    let mut all: Vec<(i64, Line)> = Vec::new();
-    for message in
-        recording.messages.kept.iter().filter(|message| {
-            message.is_response && message.api == "Produce" && message.sent <= until
-        })
-    {
+    let (mut lost, mut held) = (Vec::new(), Vec::new());
+    let responses = recording.messages.kept.iter().filter(|it| it.is_response && it.sent <= until);
+    for message in responses.filter(|message| message.api == "Produce") {
         let part = message.parts.iter().find(|(part, _)| usize::from(*part) == number);
         let (Some((_, text)), End::Node(node)) = (part, message.from) else { continue };
-        let Some(offset) = text
-            .strip_prefix("at offset ")
-            .and_then(|offset| offset.parse::<i64>().ok())
-            .filter(|offset| *offset >= 0)
-        else {
-            continue;
+        let offset = text.strip_prefix("at offset ").and_then(|offset| offset.parse::<i64>().ok());
+        let Some(offset) = offset.filter(|offset| *offset >= 0) else { continue };
+        let (lines, kind, fate) = if offset >= end {
+            (&mut lost, "loss", ", which no running replica has any more")
+        } else {
+            (&mut held, "client", "")
         };
-        let is_lost = if offset >= end { ", which no running replica has any more" } else { "" };
-        let text = format!(
-            "acknowledged a produce from client {} at offset {offset}{is_lost}",
-            number_of(message.to)
-        );
-        all.push((
-            offset,
-            Line::new(
-                message.sent,
-                Some(node),
-                if offset >= end { "loss" } else { "client" },
-                text,
-            )
-            .pinned(),
-        ));
+        let client = number_of(message.to);
+        let text = format!("acknowledged a produce from client {client} at offset {offset}{fate}");
+        lines.push(Line::new(message.sent, Some(node), kind, text).pinned());
     }
-    let last = |all: Vec<Line>| all[all.len().saturating_sub(ACKNOWLEDGED_SHOWN)..].to_vec();
-    let (lost, held): (Vec<_>, Vec<_>) = all.into_iter().partition(|(offset, _)| *offset >= end);
-    let [lost, held] =
-        [lost, held].map(|all| last(all.into_iter().map(|(_, line)| line).collect()));
-    lost.into_iter().chain(held).collect()
+    [lost, held].map(|mut all| all.split_off(all.len().saturating_sub(ACKNOWLEDGED_SHOWN))).concat()
 }
 
 fn number_of(end: End) -> u32 {

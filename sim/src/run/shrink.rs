@@ -90,11 +90,10 @@ pub(crate) fn shrink_tape(
         tries: 1,
         more_seeds: 0,
         seeds: 0,
-        jobs: 1,
+        jobs: std::thread::available_parallelism().map_or(1, usize::from),
         run,
         on_progress,
     };
-    shrinker.jobs = std::thread::available_parallelism().map_or(1, usize::from);
     for more_seeds in [0, MORE_SEEDS] {
         shrinker.more_seeds = more_seeds;
         loop {
@@ -336,6 +335,12 @@ mod tests {
         }
     }
 
+    /// The first of these seeds whose plan has more than eight faults.
+    fn tape_with_faults(seeds: impl Iterator<Item = u64>) -> Tape {
+        let mut plans = seeds.map(|seed| Plan::general(seed).on(3));
+        Tape::of(plans.find(|plan| plan.faults.len() > 8).expect("a seed"), None)
+    }
+
     #[test]
     fn delta_debugging_keeps_only_needed_elements() {
         let mut found = Vec::new();
@@ -351,13 +356,7 @@ mod tests {
 
     #[test]
     fn a_run_shrinks_to_what_its_bug_needs() {
-        let tape = Tape::of(
-            (0..)
-                .map(|seed| Plan::general(seed).on(3))
-                .find(|plan| plan.faults.len() > 8)
-                .expect("a seed"),
-            None,
-        );
+        let tape = tape_with_faults(0..);
         let needed = [tape.plan.faults[2], tape.plan.faults[5]];
         let needs = |tape: &Tape| {
             needed.iter().all(|fault| tape.plan.faults.contains(fault)) && tape.plan.nodes >= 2
@@ -377,13 +376,7 @@ mod tests {
 
     #[test]
     fn faults_that_another_seed_does_not_need_are_removed() {
-        let tape = Tape::of(
-            (0..)
-                .map(|seed| Plan::general(3 * seed).on(3))
-                .find(|plan| plan.faults.len() > 8)
-                .expect("a seed"),
-            None,
-        );
+        let tape = tape_with_faults((0..).step_by(3));
         let (first, needed) = (tape.plan.seed, tape.plan.faults[2]);
         let violated_rule = |tape: &Tape| {
             tape.plan.faults.contains(&needed)

@@ -3,19 +3,17 @@
 
 use super::SharedState;
 use super::script::{
-    ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, batch,
-    produce_request, require, require_ok,
+    ClassicMember, ConsumerMember, Outcome, Script, ScriptActor, Transactor, produce_request,
+    require, require_ok,
 };
 use crate::plan::Plan;
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::workload::operation::{Needs, Operation};
 use crate::world::actor::{Actor, ClientId};
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::LeaderEpoch;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 /// No operator moves or reconfigures it.
@@ -65,14 +63,8 @@ pub(crate) fn clients(
         let pause =
             if number == 4 { pause.min(plan.consumer_session_or_default() / 4) } else { pause };
         let main = move |script| {
-            Canary {
-                script,
-                brokers,
-                source: number,
-                leaders: SortedMap::new(),
-                state: State::default(),
-            }
-            .run(number, pause, first)
+            let (leaders, state) = Default::default();
+            Canary { script, brokers, source: number, leaders, state }.run(number, pause, first)
         };
         (ClientId(id), Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, main)))
     };
@@ -156,22 +148,18 @@ impl Canary {
         let node = partitions.first().map_or(source, |partition| self.leaders[partition].0);
         self.state.count += 1;
         let script = &self.script;
-        let record = batch(self.script.wall(), 8).finish(Identity::NONE);
+        let record = script.record(8);
         match number {
             0 => drop(script.produce(node, partitions[0], -1, &record).await?),
             1 => drop(script.produce(node, partitions[0], 1, &record).await?),
             2 => {
                 let end = script.list_offset(node, partitions[0], -1).await?;
                 script.send(node, produce_request(partitions[0], 0, &record)).await?;
-                let (data, batches) = script
-                    .fetch(
-                        node,
-                        FetchRequest {
-                            max_wait_ms: 4_000,
-                            ..Script::fetch_request(partitions[0], end)
-                        },
-                    )
-                    .await?;
+                let request = FetchRequest {
+                    max_wait_ms: 4_000,
+                    ..Script::fetch_request(partitions[0], end)
+                };
+                let (data, batches) = script.fetch(node, request).await?;
                 require_ok("Fetch", data.error_code)?;
                 require("the fetch returned records", !batches.is_empty(), true)?;
             }
@@ -179,14 +167,8 @@ impl Canary {
             4 => self.consumer_group(node).await?,
             5 => self.transaction(node, self.leaders[&partitions[1]].0).await?,
             _ => {
-                script
-                    .configure_topic(
-                        node,
-                        TOPIC,
-                        "index.interval.bytes",
-                        (4_096 + self.state.count).to_string(),
-                    )
-                    .await?
+                let value = (4_096 + self.state.count).to_string();
+                script.configure_topic(node, TOPIC, "index.interval.bytes", &value).await?;
             }
         }
         Ok(node)
@@ -222,15 +204,8 @@ impl Canary {
         let member = self.state.classic.as_ref().expect("it has joined");
         let mut code = member.heartbeat(script, node).await?;
         if code.is_none() {
-            code = script
-                .commit(
-                    node,
-                    CLASSIC_GROUP,
-                    (member.id(), member.generation),
-                    TOPIC,
-                    self.state.count,
-                )
-                .await?;
+            let member = (member.id(), member.generation);
+            code = script.commit(node, CLASSIC_GROUP, member, TOPIC, self.state.count).await?;
         }
         if !code.is_none() && !code.is_retriable() {
             self.state.classic = None;
@@ -260,13 +235,11 @@ impl Canary {
         let script = &self.script;
         let mut transactor = match self.state.transactor.take() {
             Some(transactor) => transactor,
-            None => Transactor::init(script, node, TRANSACTIONAL_ID, SESSION)
-                .await?
-                .map_err(|code: ErrorCode| format!("InitProducerId failed with {code}"))?,
+            None => Transactor::init(script, node, TRANSACTIONAL_ID, SESSION).await?,
         };
         require_ok("AddPartitionsToTxn", transactor.add(script, node, TOPIC).await?)?;
         require_ok("a transactional Produce", transactor.produce(script, leader, TOPIC).await?)?;
-        require_ok("EndTxn", transactor.end(script, node, true).await?)?;
+        script.call_ok(node, transactor.end_request(true)).await?;
         self.state.transactor = Some(transactor);
         Ok(())
     }

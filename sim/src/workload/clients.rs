@@ -89,13 +89,8 @@ pub(crate) fn initial(
     all.extend(security::clients(plan, &at, shared));
     let tiered =
         new_topics(plan).into_iter().filter(may_be_tiered).map(|topic| topic.name).collect();
-    all.extend(tiering::clients(
-        plan,
-        &at,
-        shared,
-        tiered,
-        may_lose_non_idempotent(plan).then(|| format!("t{}", plan.topics.len() - 1)),
-    ));
+    let expendable = may_lose_non_idempotent(plan).then(|| format!("t{}", plan.topics.len() - 1));
+    all.extend(tiering::clients(plan, &at, shared, tiered, expendable));
     if plan.has_canaries() {
         all.extend(canary::clients(plan, shared, canary::DURING_LOAD));
     }
@@ -189,6 +184,16 @@ pub(super) fn rack_readers(
     keys(plan).into_iter().filter_map(reader).collect()
 }
 
+/// A topic with the usual numbers of partitions and replicas.
+fn usual_topic(plan: &Plan, name: &str, configs: Vec<(&'static str, String)>) -> NewTopic {
+    NewTopic {
+        name: name.to_owned(),
+        partitions: PARTITIONS,
+        replication: plan.replication,
+        configs,
+    }
+}
+
 fn new_topics(plan: &Plan) -> Vec<NewTopic> {
     let named = |(number, knobs): (usize, &TopicKnobs)| NewTopic {
         name: format!("t{number}"),
@@ -202,16 +207,12 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
         min_isr: i16::try_from(plan.min_isr).expect("few"),
         unclean: false,
     };
-    let name = sequence::TOPIC.to_owned();
-    let configs = topic_configs(plan, &knobs);
-    all.push(NewTopic { name, partitions: PARTITIONS, replication: plan.replication, configs });
+    all.push(usual_topic(plan, sequence::TOPIC, topic_configs(plan, &knobs)));
     if plan.has_canaries() {
         let configs = vec![("message.timestamp.after.max.ms", i64::MAX.to_string())];
         all.push(NewTopic {
-            name: canary::TOPIC.to_owned(),
             partitions: canary::PARTITIONS,
-            replication: plan.replication,
-            configs,
+            ..usual_topic(plan, canary::TOPIC, configs)
         });
     }
     all.extend(plan.compaction.map(|compaction| compacted_topic(plan, &knobs, &compaction)));
@@ -233,8 +234,10 @@ fn new_topics(plan: &Plan) -> Vec<NewTopic> {
             ("retention.ms", "-1".to_owned()),
             ("message.timestamp.after.max.ms", i64::MAX.to_string()),
         ]);
-        let name = share::dead_letters::TOPIC.to_owned();
-        all.push(NewTopic { name, partitions: 1, replication: plan.replication, configs });
+        all.push(NewTopic {
+            partitions: 1,
+            ..usual_topic(plan, share::dead_letters::TOPIC, configs)
+        });
     }
     all
 }
@@ -258,12 +261,7 @@ fn transaction_topics(plan: &Plan, knobs: &TopicKnobs) -> [NewTopic; 3] {
                 .filter(|it| it.is_recompressed)
                 .map(|_| ("compression.type", "snappy".to_owned())),
         );
-        NewTopic {
-            name: name.to_owned(),
-            partitions: PARTITIONS,
-            replication: plan.replication,
-            configs,
-        }
+        usual_topic(plan, name, configs)
     };
     let unlimited = || topic_configs(&Plan { trim: None, ..plan.clone() }, knobs);
     let segment_bytes =
@@ -290,12 +288,7 @@ fn compacted_topic(plan: &Plan, knobs: &TopicKnobs, compaction: &CompactionKnobs
         Some(_) => ("cleanup.policy", "compact,delete".to_owned()),
     });
     configs.extend(compaction.retention_ms.map(|keep| ("retention.ms", keep.to_string())));
-    NewTopic {
-        name: compacted::TOPIC.to_owned(),
-        partitions: PARTITIONS,
-        replication: plan.replication,
-        configs,
-    }
+    usual_topic(plan, compacted::TOPIC, configs)
 }
 
 fn topic_configs(plan: &Plan, knobs: &TopicKnobs) -> Vec<(&'static str, String)> {

@@ -9,9 +9,6 @@ use crate::random::Random as _;
 use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng;
-use klamm_protocol::wire::api::create_partitions::{
-    CreatePartitionsRequest, CreatePartitionsTopic,
-};
 use std::time::Duration;
 
 /// A cluster default that no client notices. Every replica must apply it, and it is often the only
@@ -56,8 +53,7 @@ pub(super) async fn run(mut client: Client, plan: Plan, every: Duration) {
 
 /// Returns whether the topic is known to have `count` partitions.
 async fn grow(client: &mut Client, topic: &str, count: i32) -> bool {
-    let topics = vec![CreatePartitionsTopic { name: topic.to_owned(), count, assignments: None }];
-    let request = CreatePartitionsRequest { topics, timeout_ms: 5_000, validate_only: false };
+    let request = requests::create_partitions(topic, count, 5_000);
     let Ok(response) = client.call(request).await else { return false };
     // A request whose response was lost may have created them.
     let mut codes = response.results.iter().map(|result| result.error_code);

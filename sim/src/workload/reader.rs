@@ -202,11 +202,7 @@ impl Reader {
 
     async fn poll(&mut self) -> Outcome {
         self.fetches += 1;
-        self.shared().borrow_mut().recorder.invoke(
-            self.client.now().0,
-            self.process,
-            Action::poll(),
-        );
+        self.invoke(Action::poll());
         let may_use_followers = self.options.from_followers || self.selection.is_some();
         let version = if may_use_followers { VERSION } else { LEADER_ONLY_VERSION };
         let response = self.call(version, self.fetch_request()).await;
@@ -322,12 +318,12 @@ impl Reader {
     }
 
     fn assign(&self, action: Action) {
-        self.shared().borrow_mut().recorder.invoke(
-            self.client.now().0,
-            self.process,
-            action.clone(),
-        );
+        self.invoke(action.clone());
         self.complete(Completion::ok(action));
+    }
+
+    fn invoke(&self, action: Action) {
+        self.shared().borrow_mut().recorder.invoke(self.client.now().0, self.process, action);
     }
 
     fn complete(&self, completion: Completion) {

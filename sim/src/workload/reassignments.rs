@@ -1,7 +1,7 @@
 //! An operator that starts, cancels and lists partition reassignments (KIP-455), and requests
 //! preferred leader elections.
 
-use super::script::Client;
+use super::script::{Client, requests};
 use super::{PARTITIONS, compacted, pick, sequence};
 use crate::plan::Plan;
 use crate::random::Random as _;
@@ -9,10 +9,6 @@ use klamm_explore::show;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::wire::api::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_protocol::wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, OngoingPartitionReassignment,
 };
@@ -79,10 +75,7 @@ fn choose_replicas(plan: &Plan, topic: &str, rng: &mut Rng) -> Vec<BrokerId> {
 
 /// Without `replicas`, it cancels the partition's reassignment.
 async fn reassign(client: &mut Client, (name, index): Partition, replicas: Option<Vec<BrokerId>>) {
-    let partitions = vec![ReassignablePartition { partition_index: index, replicas }];
-    let topics = vec![ReassignableTopic { name, partitions }];
-    let request =
-        AlterPartitionReassignmentsRequest { timeout_ms: 5_000, topics, ..Default::default() };
+    let request = requests::reassign((&name, index.0), replicas, 5_000);
     let Ok(response) = client.call_with_version(1, request).await else { return };
     for result in response.responses.iter().flat_map(|topic| &topic.partitions) {
         check_error(client, result.error_code);
@@ -91,9 +84,8 @@ async fn reassign(client: &mut Client, (name, index): Partition, replicas: Optio
 
 /// Without a `partition`, it applies to all.
 async fn elect_preferred(client: &mut Client, partition: Option<Partition>) {
-    let topic_partitions =
-        partition.map(|(topic, index)| vec![TopicPartitions { topic, partitions: vec![index] }]);
-    let request = ElectLeadersRequest { election_type: 0, topic_partitions, timeout_ms: 5_000 };
+    let partition = partition.as_ref().map(|(topic, index)| (&**topic, index.0));
+    let request = requests::elect_preferred(partition, 5_000);
     let Ok(response) = client.call(request).await else { return };
     for result in response.replica_election_results.iter().flat_map(|it| &it.partition_result) {
         check_error(client, result.error_code);

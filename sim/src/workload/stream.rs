@@ -2,11 +2,10 @@
 //! the rules check what the nodes do.
 
 use super::SharedState;
-use super::script::{Outcome, Script, ScriptActor, batch, produce_request};
+use super::script::{Outcome, Script, ScriptActor, produce_request, requests};
 use crate::plan::bounds::REQUEST_TIMEOUT;
 use crate::world::actor::Actor;
-use klamm_protocol::wire::api::create_topics::{CreatableTopic, CreateTopicsRequest};
-use klamm_protocol::wire::record::Identity;
+use klamm_protocol::wire::api::create_topics::CreateTopicsRequest;
 use std::time::Duration;
 
 /// Creates a topic through `entry`, and sends it `count` records with acks=0, one per `interval`.
@@ -27,35 +26,13 @@ impl Stream {
     }
 
     async fn run(self, script: &Script) -> Outcome {
-        let topic = CreatableTopic {
-            name: self.topic.to_owned(),
-            num_partitions: 1,
-            replication_factor: self.replicas,
-            ..Default::default()
-        };
-        script
-            .call(
-                self.entry,
-                CreateTopicsRequest {
-                    topics: vec![topic],
-                    timeout_ms: 4_000,
-                    validate_only: false,
-                },
-            )
-            .await?;
+        let topics = vec![requests::plain_topic(self.topic, 1, self.replicas)];
+        let request = CreateTopicsRequest { topics, timeout_ms: 4_000, validate_only: false };
+        script.call(self.entry, request).await?;
         script.sleep(Duration::from_secs(1)).await;
         let (leader, _) = script.leader(self.entry, (self.topic, 0)).await?;
         for _ in 0..self.count {
-            script
-                .send(
-                    leader,
-                    produce_request(
-                        (self.topic, 0),
-                        0,
-                        &batch(script.wall(), 8).finish(Identity::NONE),
-                    ),
-                )
-                .await?;
+            script.send(leader, produce_request((self.topic, 0), 0, &script.record(8))).await?;
             script.sleep(self.interval).await;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Repeatedly creates, fills, reads and deletes a topic with the same name. No record of one
 //! incarnation may appear in the next.
 
-use super::script::{Client, Script, produce_request, requests};
+use super::script::{Client, Script, batch_of, produce_request, requests};
 use crate::plan::Plan;
 use crate::random::Random as _;
 use klamm_explore::show;
@@ -11,8 +11,8 @@ use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use klamm_protocol::wire::api::fetch::{FetchRequest, FetchResponse};
-use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Identity, Records};
 use std::time::Duration;
 
 const NAME: &str = "fleeting";
@@ -99,11 +99,7 @@ impl TopicChurn {
             let value = format!("{}:{}", self.former.len(), self.values);
             // Every value is its own key, so that compaction keeps them all.
             let key = Some(value.clone().into());
-            let mut batch = BatchBuilder::new(Compression::None, None);
-            batch.push(
-                self.client.wall(),
-                &Payload { key, value: Some(value.clone().into()), headers: Vec::new() },
-            );
+            let batch = batch_of(self.client.wall(), key, value.clone().into());
             let mut request = produce_request(("", 0), -1, &batch.finish(Identity::NONE));
             request.topic_data[0].topic_id = id;
             request.timeout_ms = 3_000;

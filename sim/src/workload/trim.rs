@@ -7,11 +7,7 @@ use super::{partition_name, pick, topic_partition_of};
 use crate::random::Random as _;
 use klamm_checker::history::Key;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::rng;
-use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
 use std::time::Duration;
 
 /// The offset that stands for the high watermark.
@@ -44,10 +40,7 @@ pub(super) async fn run(
 
 async fn delete_records(client: &mut Client, key: Key, offset: i64) -> Outcome {
     let (name, index) = topic_partition_of(key);
-    let partition_index = PartitionIndex(index);
-    let partitions = vec![DeleteRecordsPartition { partition_index, offset: Offset(offset) }];
-    let topics = vec![DeleteRecordsTopic { name, partitions }];
-    let response = client.call(DeleteRecordsRequest { topics, timeout_ms: 5_000 }).await?;
+    let response = client.call(requests::delete_records((&name, index), offset, 5_000)).await?;
     let results = response.topics.iter().flat_map(|topic| &topic.partitions);
     let result = requests::first("DeleteRecords", results)?;
     client.follow_redirect(result.error_code);

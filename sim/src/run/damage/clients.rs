@@ -4,18 +4,16 @@ use super::cluster::{Cluster, NODES, Name, TIMEOUT};
 use super::ledger::{Consumer, Expectation, Ledger};
 use super::targets::{Flip, Target};
 use crate::workload::script::requests::{self, BROKER, TOPIC};
-use crate::workload::script::{Outcome, Script, produce_request, require, require_ok};
+use crate::workload::script::{
+    Outcome, Script, Transactor, commit_request, produce_request, require,
+};
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{BrokerId, Offset, PartitionIndex, Sequence};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use klamm_protocol::wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
-};
 use klamm_protocol::wire::api::create_topics::CreatableReplicaAssignment;
-use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::fetch::FetchRequest;
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::api::produce::ProduceRequest;
@@ -67,6 +65,17 @@ pub(super) struct Case {
 }
 
 impl Case {
+    pub(super) fn new(
+        topic: Topic,
+        index: i32,
+        preferred_leader: u32,
+        target: Option<Target>,
+    ) -> Self {
+        let (name, (flip, ledger, lagging_end, leaders, failures)) =
+            ((topic.name, index), Default::default());
+        Self { topic, name, preferred_leader, target, flip, ledger, lagging_end, leaders, failures }
+    }
+
     pub(super) fn fail(&mut self, node: u32, what: String) {
         self.failures.entry(node).or_insert(what);
     }
@@ -107,8 +116,7 @@ impl Clients {
             new.assignments = cases.iter().filter(|it| it.topic == topic).map(assignment).collect();
             new
         });
-        let created = cluster.call(INTACT, requests::create_topics(topics.into()))?;
-        created.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))?;
+        cluster.call_ok(INTACT, requests::create_topics(topics.into()))?;
         for key_type in [0, 1] {
             cluster.retry(TIMEOUT, |it| {
                 it.client(async move |script| script.coordinator(INTACT, key_type, "any").await)
@@ -120,14 +128,11 @@ impl Clients {
                 transaction_timeout_ms: 600_000,
                 ..Default::default()
             };
-            cluster.retry(TIMEOUT, |cluster| {
-                let it =
-                    cluster.call(coordinator(cluster, TRANSACTIONS_TOPIC)?, request.clone())?;
-                require_ok("InitProducerId", it.error_code).map(|()| Identity {
-                    id: it.producer_id,
-                    epoch: it.producer_epoch,
-                    sequence: Sequence(0),
-                })
+            let it = cluster.call_leader_of(TRANSACTIONS_TOPIC, request)?;
+            Outcome::Ok(Identity {
+                id: it.producer_id,
+                epoch: it.producer_epoch,
+                sequence: Sequence(0),
             })
         };
         Ok(Self {
@@ -153,45 +158,32 @@ impl Clients {
     /// key in a transaction that aborts.
     pub(super) fn write_round(&mut self, cluster: &mut Cluster, cases: &mut [Case]) -> Outcome {
         let (round, key) = (self.rounds, &*format!("key-{}", self.rounds));
-        self.begin(cluster, cases)?;
+        let transactor = self.transactor();
+        let added = cases.iter().filter(|case| case.topic.is_transactional).map(|case| case.name);
+        let add = transactor.add_request(added.collect::<BTreeSet<_>>());
+        cluster.call_leader_of(TRANSACTIONS_TOPIC, add.clone())?;
         for keys in [[key, "hot"], ["hot", "hot"]] {
             self.write(cluster, cases, Producer::Idempotent, keys, Expectation::Kept)?;
             self.write(cluster, cases, Producer::Transactional, keys, Expectation::Kept)?;
         }
-        self.end(cluster, true)?;
-        self.begin(cluster, cases)?;
-        self.write(
-            cluster,
-            cases,
-            Producer::Transactional,
-            [key, "aborted"],
-            Expectation::Aborted,
-        )?;
-        self.end(cluster, false)?;
+        cluster.call_leader_of(TRANSACTIONS_TOPIC, transactor.end_request(true))?;
+        cluster.call_leader_of(TRANSACTIONS_TOPIC, add)?;
+        let keys = [key, "aborted"];
+        self.write(cluster, cases, Producer::Transactional, keys, Expectation::Aborted)?;
+        cluster.call_leader_of(TRANSACTIONS_TOPIC, transactor.end_request(false))?;
         self.rounds += 1;
-        cluster.retry(TIMEOUT, |cluster| {
-            let node = coordinator(cluster, OFFSETS_TOPIC)?;
-            cluster.client(async move |it| {
-                require_ok(
-                    "OffsetCommit",
-                    it.commit(node, &round.to_string(), ("", -1), "plain", round).await?,
-                )
-            })
-        })
+        let commit = commit_request(&round.to_string(), ("", -1), "plain", round);
+        cluster.call_leader_of(OFFSETS_TOPIC, commit).map(drop)
     }
 
     /// Each round has committed an offset for a group of its own.
     pub(super) fn check_group_offsets(&self, cluster: &mut Cluster) -> Outcome {
         (0..self.rounds).try_for_each(|round| {
             cluster.retry(TIMEOUT, |cluster| {
-                let node = coordinator(cluster, OFFSETS_TOPIC)?;
-                cluster.client(async move |it| {
-                    require(
-                        "a group's offset",
-                        it.committed(node, &round.to_string(), "plain").await?,
-                        Ok(round),
-                    )
-                })
+                let node = cluster.coordinator(OFFSETS_TOPIC)?;
+                let fetch =
+                    async move |it: Script| it.committed(node, &round.to_string(), "plain").await;
+                require("a group's offset", cluster.client(fetch)?, Ok(round))
             })
         })
     }
@@ -249,65 +241,17 @@ impl Clients {
         cluster.retry(TIMEOUT, |cluster| {
             produce_to_leaders(cluster, &mut cases, &batch, |case, node, base_offset| {
                 for (delta, payload) in (0..).zip(payloads) {
-                    let offset = base_offset.plus(delta);
-                    let added = case.ledger.add(
-                        offset,
-                        payload.clone(),
-                        expectation,
-                        case.topic.is_compacted,
-                    );
+                    let (offset, is_compacted) = (base_offset.plus(delta), case.topic.is_compacted);
+                    let added = case.ledger.add(offset, payload.clone(), expectation, is_compacted);
                     added.unwrap_or_else(|what| case.fail(node, what));
                 }
             })
         })
     }
 
-    fn begin(&self, cluster: &mut Cluster, cases: &[Case]) -> Outcome {
-        let topic = |topic: &Topic| AddPartitionsToTxnTopic {
-            name: topic.name.to_owned(),
-            partitions: cases
-                .iter()
-                .filter(|case| case.topic == *topic)
-                .map(|case| PartitionIndex(case.name.1))
-                .collect(),
-        };
-        let request = AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: TRANSACTIONAL_ID.to_owned(),
-            v3_and_below_producer_id: self.producers[Producer::Transactional as usize].id,
-            v3_and_below_producer_epoch: self.producers[Producer::Transactional as usize].epoch,
-            v3_and_below_topics: TOPICS
-                .iter()
-                .filter(|topic| topic.is_transactional)
-                .map(topic)
-                .collect(),
-            ..Default::default()
-        };
-        cluster.retry(TIMEOUT, |cluster| {
-            let topics = cluster
-                .call(coordinator(cluster, TRANSACTIONS_TOPIC)?, request.clone())?
-                .results_by_topic_v3_and_below;
-            topics
-                .iter()
-                .flat_map(|it| &it.results_by_partition)
-                .try_for_each(|it| require_ok("AddPartitionsToTxn", it.partition_error_code))
-        })
-    }
-
-    fn end(&self, cluster: &mut Cluster, committed: bool) -> Outcome {
-        let Identity { id: producer_id, epoch: producer_epoch, .. } =
-            self.producers[Producer::Transactional as usize];
-        let request = EndTxnRequest {
-            transactional_id: TRANSACTIONAL_ID.to_owned(),
-            producer_id,
-            producer_epoch,
-            committed,
-        };
-        cluster.retry(TIMEOUT, |it| {
-            require_ok(
-                "EndTxn",
-                it.call(coordinator(it, TRANSACTIONS_TOPIC)?, request.clone())?.error_code,
-            )
-        })
+    fn transactor(&self) -> Transactor {
+        let Identity { id, epoch, .. } = self.producers[Producer::Transactional as usize];
+        Transactor::new(TRANSACTIONAL_ID, (id, epoch))
     }
 }
 
@@ -344,10 +288,6 @@ fn produce_to_leaders(
     pending
         .first()
         .map_or(Ok(()), |case| Err(format!("cannot produce to {:?}: {errors:?}", case.name)))
-}
-
-fn coordinator(cluster: &Cluster, topic: &'static str) -> Outcome<u32> {
-    cluster.leader((topic, 0)).ok_or(format!("{topic} has no leader"))
 }
 
 /// Consumes each partition from one replica, for as long as that makes progress.
@@ -406,13 +346,8 @@ pub(super) fn configure_topics(cluster: &mut Cluster, key: &str, value: i64) -> 
 }
 
 pub(super) fn throttle_moves(cluster: &mut Cluster, bytes_per_second: i64) -> Outcome {
-    configure(
-        cluster,
-        BROKER,
-        &[""],
-        "replica.alter.log.dirs.io.max.bytes.per.second",
-        bytes_per_second,
-    )
+    let key = "replica.alter.log.dirs.io.max.bytes.per.second";
+    configure(cluster, BROKER, &[""], key, bytes_per_second)
 }
 
 fn configure(
@@ -425,10 +360,5 @@ fn configure(
     let value = value.to_string();
     let changes = |name| requests::config_changes((resource_type, name), &[(key, Some(&value))]);
     let request = requests::alter_configs(names.iter().copied().map(changes).collect());
-    cluster.retry(TIMEOUT, |it| {
-        it.call(INTACT, request.clone())?
-            .responses
-            .iter()
-            .try_for_each(|it| require_ok(key, it.error_code))
-    })
+    cluster.retry(TIMEOUT, |it| it.call_ok(INTACT, request.clone())).map(drop)
 }

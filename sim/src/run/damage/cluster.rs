@@ -89,19 +89,14 @@ impl Cluster {
                 .map(|number| Disk::new(decider.clone(), node, number, Arc::new(latency.clone())));
             wait_for(&latency, async {
                 let bootstrap = disks[0].open(BOOTSTRAP_FILE, Open::New).await?;
-                bootstrap
-                    .write_at(
-                        0,
-                        &[bootstrap_checkpoint(&Default::default(), Vec::new(), Timestamp(0))],
-                    )
-                    .await?;
+                let checkpoint =
+                    bootstrap_checkpoint(&Default::default(), Vec::new(), Timestamp(0));
+                bootstrap.write_at(0, &[checkpoint]).await?;
                 bootstrap.sync().await?;
                 klamm_store::format(&AnyFs::new(disks[0].clone()), &nodes::meta(node)).await?;
-                klamm_store::format(
-                    &AnyFs::new(disks[1].clone()),
-                    &MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) },
-                )
-                .await
+                let second =
+                    MetaProperties { directory: nodes::directory(10 + node), ..nodes::meta(node) };
+                klamm_store::format(&AnyFs::new(disks[1].clone()), &second).await
             });
             cluster.mesh.oracle().on_formatted(node, nodes::directory(node));
             cluster
@@ -115,11 +110,8 @@ impl Cluster {
     /// Like a real node, it takes the directory ids from the disks.
     fn spec(&self, node: u32, disks: &[Disk]) -> Spec {
         let id = |disk: &Disk| {
-            Some(
-                MetaProperties::decode(str::from_utf8(&disk.content(MetaProperties::FILE)?).ok()?)
-                    .ok()?
-                    .directory,
-            )
+            let file = disk.content(MetaProperties::FILE)?;
+            Some(MetaProperties::decode(str::from_utf8(&file).ok()?).ok()?.directory)
         };
         let dirs = LOG_DIRS.iter().zip(disks).map(|(path, disk)| LogDir {
             path: (*path).to_owned(),
@@ -238,6 +230,28 @@ impl Cluster {
 
     pub(super) fn call<A: Api + 'static>(&mut self, node: u32, request: A) -> Outcome<A::Response> {
         self.client(async move |script| script.call(node, request).await)
+    }
+
+    pub(super) fn call_ok<A: Api + 'static>(
+        &mut self,
+        node: u32,
+        request: A,
+    ) -> Outcome<A::Response> {
+        self.client(async move |script| script.call_ok(node, request).await)
+    }
+
+    /// The leader of an internal topic's only partition.
+    pub(super) fn coordinator(&self, topic: &'static str) -> Outcome<u32> {
+        self.leader((topic, 0)).ok_or(format!("{topic} has no leader"))
+    }
+
+    /// Repeats a request to that leader until it succeeds.
+    pub(super) fn call_leader_of<A: Api + Clone + 'static>(
+        &mut self,
+        topic: &'static str,
+        request: A,
+    ) -> Outcome<A::Response> {
+        self.retry(TIMEOUT, |it| it.call_ok(it.coordinator(topic)?, request.clone()))
     }
 
     pub(super) fn view(&self, node: u32) -> Option<View<'_>> {

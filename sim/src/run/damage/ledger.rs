@@ -1,13 +1,12 @@
 //! What was written to a partition, and a `read_committed` consumer that compares what it gets with
 //! that.
 
-use crate::workload::script::Outcome;
+use crate::workload::script::{Outcome, requests};
 use klamm_protocol::collections::SortedMap;
-use klamm_protocol::id::{Offset, ProducerId};
+use klamm_protocol::id::Offset;
 use klamm_protocol::wire::api::fetch::PartitionData;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::wire::record::{Payload, Records};
-use std::collections::BTreeSet;
+use klamm_protocol::wire::record::Payload;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expectation {
@@ -63,26 +62,13 @@ pub(super) struct Consumer {
 impl Consumer {
     /// Fails if it gets a corrupt batch or a wrong record, or passes over a record.
     pub(super) fn consume(&mut self, ledger: &Ledger, data: &PartitionData) -> Outcome {
-        let mut listed = data.aborted_transactions.clone().unwrap_or_default();
-        let mut aborting: BTreeSet<ProducerId> = BTreeSet::new();
-        let bytes = data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default();
-        for batch in Batch::all(&bytes)
-            .map_err(|bad| format!("CORRUPT: a corrupt batch is served [{bad}]"))?
-        {
-            let header = batch.header();
-            aborting.extend(
-                listed
-                    .extract_if(.., |it| it.first_offset <= header.last_offset())
-                    .map(|it| it.producer_id),
-            );
-            for record in Records::of(&batch, usize::MAX).map_err(|why| format!("{why:?}"))? {
-                let record = record.map_err(|why| format!("{why:?}"))?;
-                if header.is_control() {
-                    let is_abort = record.payload.key.as_deref() == Some(&[0; 4]);
-                    aborting.retain(|producer| !is_abort || *producer != header.producer_id);
-                } else if record.offset >= self.position
-                    && !(header.is_transactional() && aborting.contains(&header.producer_id))
-                {
+        let mut is_visible = requests::visibility(data);
+        let batches = Batch::all(&requests::fetched_bytes(data))
+            .map_err(|bad| format!("CORRUPT: a corrupt batch is served [{bad}]"))?;
+        for batch in batches {
+            let (is_visible, header) = (is_visible(&batch), batch.header());
+            for record in requests::records_of(&batch)? {
+                if is_visible && record.offset >= self.position {
                     self.accept(ledger, record.offset, &record.payload)?;
                 }
             }

@@ -16,8 +16,7 @@ use clients::{Case, INTACT, TOPICS, Topic, VICTIM};
 use cluster::Cluster;
 use klamm_protocol::rng;
 use scenario::{FirstUser, Scenario, State};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use targets::{Exists, Target};
+use targets::{Exists, Flip, Target};
 
 const STATES: [State; 3] = [State::Running, State::Stopped, State::Crashed];
 const FIRST_USERS: [FirstUser; 5] = [
@@ -93,14 +92,8 @@ impl Trial {
         }
         let name = format!("{state:?}-{}", if leader == VICTIM { "leader" } else { "follower" })
             .to_lowercase();
-        Self {
-            seed,
-            name,
-            first: FIRST_USERS[turn % FIRST_USERS.len()],
-            state,
-            cells,
-            shared: None,
-        }
+        let first = FIRST_USERS[turn % FIRST_USERS.len()];
+        Self { seed, name, first, state, cells, shared: None }
     }
 
     fn of_sole_leader(seed: u64) -> Self {
@@ -108,14 +101,8 @@ impl Trial {
         let cells = targets
             .flat_map(|target| TOPICS.map(|topic| (topic, VICTIM, Some(target.clone()))))
             .collect();
-        Self {
-            seed,
-            name: "sole-leader".to_owned(),
-            first: FirstUser::UncleanFollower,
-            state: State::Running,
-            cells,
-            shared: None,
-        }
+        let (first, state) = (FirstUser::UncleanFollower, State::Running);
+        Self { seed, name: "sole-leader".to_owned(), first, state, cells, shared: None }
     }
 
     fn of_sole_controller(seed: u64) -> Self {
@@ -130,14 +117,8 @@ impl Trial {
             .map(|(turn, topic)| (topic, LEADERS[turn % LEADERS.len()], None))
             .collect();
         let name = format!("{} {}", target.kind, target.field).trim().replace(' ', "-");
-        Self {
-            seed,
-            name,
-            first: FIRST_USERS[turn % FIRST_USERS.len()],
-            state: STATES[turn % STATES.len()],
-            cells,
-            shared: Some(target),
-        }
+        let (first, state) = (FIRST_USERS[turn % FIRST_USERS.len()], STATES[turn % STATES.len()]);
+        Self { seed, name, first, state, cells, shared: Some(target) }
     }
 
     /// Unique among the trials of a seed.
@@ -153,18 +134,7 @@ impl Trial {
         for (topic, preferred_leader, target) in self.cells.iter().cloned() {
             let index =
                 cases.iter().rfind(|case| case.topic == topic).map_or(0, |case| case.name.1 + 1);
-            let (flip, ledger, lagging_end, leaders, failures) = Default::default();
-            cases.push(Case {
-                topic,
-                name: (topic.name, index),
-                preferred_leader,
-                target,
-                flip,
-                ledger,
-                lagging_end,
-                leaders,
-                failures,
-            });
+            cases.push(Case::new(topic, index, preferred_leader, target));
         }
         let mut rng = rng::stream(self.seed, &self.name);
         let shared = self.shared.clone();
@@ -177,13 +147,8 @@ impl Trial {
             shared_flips: Vec::new(),
             rng,
         };
-        let outcome = catch_unwind(AssertUnwindSafe(|| scenario.run())).unwrap_or_else(|panic| {
-            let text = panic
-                .downcast_ref::<String>()
-                .map(String::as_str)
-                .or(panic.downcast_ref::<&str>().copied());
-            Err(format!("panic: {}", text.unwrap_or_default()))
-        });
+        let outcome = crate::run::catch_panic(|| scenario.run());
+        let outcome = outcome.unwrap_or_else(|panic| Err(format!("panic: {panic}")));
         Findings::of(&scenario, outcome.err())
     }
 }
@@ -200,24 +165,14 @@ impl Findings {
                 .extend(case.failures.iter().map(|(node, what)| format!("  node {node}: {what}")));
         }
         if !failures.is_empty() {
-            failures.splice(
-                ..0,
-                scenario
-                    .shared_flips
-                    .iter()
-                    .map(|flip| format!("{} ({:?})", flip.description, scenario.state)),
-            );
+            let describe = |flip: &Flip| format!("{} ({:?})", flip.description, scenario.state);
+            failures.splice(..0, scenario.shared_flips.iter().map(describe));
         }
-        let flips = scenario
-            .cases
-            .iter()
-            .filter_map(|case| case.flip.as_ref())
-            .chain(&scenario.shared_flips);
         let notes = scenario.cluster.mesh.notes().iter();
         Self {
             failures,
             virtual_ns: scenario.cluster.mesh.now(),
-            flips: flips.map(|flip| flip.description.clone()).collect(),
+            flips: scenario.flips().map(|flip| flip.description.clone()).collect(),
             log: notes
                 .map(|(at, node, level, text)| {
                     format!("{:>6} ms node {node} {level:?}: {text}", at / 1_000_000)

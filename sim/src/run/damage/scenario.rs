@@ -8,7 +8,7 @@ use super::targets::{Exists, Flip, Target, is_known, kind_of};
 use crate::check::corruption::{names_log, reports_corruption};
 use crate::plan::LOG_DIRS;
 use crate::random::Random as _;
-use crate::workload::script::{Outcome, require};
+use crate::workload::script::{Outcome, requests, require};
 use crate::world::disk::Disk;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::Log;
@@ -19,10 +19,6 @@ use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_protocol::wire::api::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
-use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
-use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
 use std::time::Duration;
 
 /// How long a step gets that undetected damage may block. It has to be complete only after the
@@ -81,6 +77,10 @@ impl Scenario {
         self.check_reports()
     }
 
+    pub(super) fn flips(&self) -> impl Iterator<Item = &Flip> {
+        self.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&self.shared_flips)
+    }
+
     /// Leaves logs with a deleted part, a compacted part, a dirty part and several leader epochs,
     /// most of which one follower lacks.
     fn prepare(&mut self) -> Outcome<Clients> {
@@ -136,14 +136,9 @@ impl Scenario {
             let Some(target) = &case.target else { continue };
             let folder = format!("{}-{}/", case.name.0, case.name.1);
             let first_fresh = format!("{folder}{:020}", FIRST_FRESH.0);
-            let end = format!(
-                "{folder}{:020}",
-                if self.first == FirstUser::UncleanFollower {
-                    case.lagging_end.0
-                } else {
-                    i64::MAX
-                }
-            );
+            let is_unclean = self.first == FirstUser::UncleanFollower;
+            let end =
+                format!("{folder}{:020}", if is_unclean { case.lagging_end.0 } else { i64::MAX });
             let is_wanted = |path: &str| {
                 path.starts_with(&folder)
                     && *path > *first_fresh
@@ -181,9 +176,7 @@ impl Scenario {
             Exists::AfterShutdown => self.state = State::Stopped,
             Exists::AfterCrash => self.state = State::Crashed,
             Exists::AfterKill => self.state = State::Killed,
-            Exists::DuringMove => {
-                self.start_slow_moves()?;
-            }
+            Exists::DuringMove => self.start_slow_moves()?,
             Exists::DuringCatchUp => {
                 // Without its broker epoch, the node must assume that its logs have lost their
                 // tails.
@@ -344,16 +337,9 @@ impl Scenario {
 
     fn delete_first_record(&mut self) -> Outcome {
         for (topic, index) in self.cases.iter().map(|case| case.name) {
-            let leader = self
-                .cluster
-                .leader((topic, index))
-                .ok_or_else(|| format!("{topic}-{index} has no leader"))?;
-            let partitions = vec![DeleteRecordsPartition {
-                partition_index: PartitionIndex(index),
-                offset: Offset(1),
-            }];
-            let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
-            self.cluster.call(leader, DeleteRecordsRequest { topics, timeout_ms: 0 })?;
+            let leader = self.cluster.leader((topic, index));
+            let leader = leader.ok_or_else(|| format!("{topic}-{index} has no leader"))?;
+            self.cluster.call(leader, requests::delete_records((topic, index), 1, 0))?;
         }
         Ok(())
     }
@@ -432,9 +418,7 @@ impl Scenario {
 
     /// A log may be reported as corrupt only if its records were damaged.
     fn check_reports(&self) -> Outcome {
-        let flips =
-            self.cases.iter().filter_map(|case| case.flip.as_ref()).chain(&self.shared_flips);
-        let mut damaged: Vec<&str> = flips.filter_map(Flip::damaged_log).collect();
+        let mut damaged: Vec<&str> = self.flips().filter_map(Flip::damaged_log).collect();
         let exists = self.shared.as_ref().map(|target| target.exists);
         damaged.extend(
             matches!(exists, Some(Exists::DuringJournalReplay | Exists::DuringReReplication))
@@ -461,9 +445,7 @@ impl Scenario {
     }
 
     fn elect_preferred_leaders(&mut self) -> Outcome {
-        let request =
-            ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 };
-        let response = self.cluster.call(INTACT, request)?;
+        let response = self.cluster.call(INTACT, requests::elect_preferred(None, 10_000))?;
         self.cluster.sleep(ATTEMPT / 10);
         require("ElectLeaders succeeds", response.error_code.is_none(), true)
     }

@@ -1,5 +1,6 @@
 //! The faults that were injected into a node, and what they excuse.
 
+use super::corrupt_file::restore_state_file;
 use crate::world::disk::{Disk, FaultCounts};
 use klamm_config::quorum::METADATA_FOLDER;
 use std::collections::BTreeMap;
@@ -46,11 +47,20 @@ impl Ledger {
         self.is_filled = false;
     }
 
-    /// Handles a node that has shut itself down. Returns whether the machine must be rebooted.
+    /// Handles a node that has shut itself down. Returns whether the machine must be rebooted. An
+    /// operator restores a corrupt state file on `disk`, the node's first.
     ///
     /// # Errors
     /// The node had no reason to shut down.
-    pub(crate) fn on_halt(&mut self, why: &str, fault_counts: FaultCounts) -> Result<bool, String> {
+    pub(crate) fn on_halt(
+        &mut self,
+        why: &str,
+        disk: &Disk,
+        fault_counts: FaultCounts,
+    ) -> Result<bool, String> {
+        if restore_state_file(disk, why) {
+            return Ok(false);
+        }
         let was_applied = |fault| self.counts.get(fault).is_some_and(|(_, applied)| *applied > 0);
         // A node with a corrupt log does not mark its shutdown as clean, and reports that.
         if why.contains("the log is corrupt") && (fault_counts.rotten > 0 || was_applied("spoil")) {
@@ -93,6 +103,11 @@ impl Ledger {
             .ok_or_else(|| format!("the node shut down although no disk fault was injected: {why}"))
     }
 
+    pub(crate) fn deny_space(&mut self, disks: &[Disk], pattern: &'static str) {
+        disks.iter().for_each(|disk| disk.deny_space_for(Some(pattern)));
+        self.is_filled = true;
+    }
+
     /// The node's disks are no longer full. `no-space-for` has taken effect only if it failed
     /// something.
     pub(crate) fn make_room(&mut self, disks: &[Disk]) {
@@ -115,17 +130,12 @@ impl Ledger {
         }
         self.last_fault_counts = fault_counts;
     }
-
-    /// By fault: how often it was planned, and how often it took effect.
-    pub(crate) fn into_counts(self) -> BTreeMap<&'static str, (u64, u64)> {
-        self.counts
-    }
 }
 
 /// The counts of all nodes.
 pub(crate) fn totals(ledgers: impl Iterator<Item = Ledger>) -> BTreeMap<&'static str, (u64, u64)> {
     let mut all: BTreeMap<&'static str, (u64, u64)> = BTreeMap::new();
-    for (name, (planned, effective)) in ledgers.flat_map(Ledger::into_counts) {
+    for (name, (planned, effective)) in ledgers.flat_map(|ledger| ledger.counts) {
         let entry = all.entry(name).or_default();
         (entry.0, entry.1) = (entry.0 + planned, entry.1 + effective);
     }

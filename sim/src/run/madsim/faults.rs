@@ -1,6 +1,6 @@
 //! Injects the plan's faults into full nodes, and ends them.
 
-use super::{Alarm, End, Endpoint, NodeState, Runner, host, observe};
+use super::{Alarm, Endpoint, NodeState, Runner, host, observe};
 use crate::plan::security::SASL_PORT;
 use crate::plan::{Fault, Mistake};
 use crate::plan::{NODE, controller_endpoint, mistakes, nodes};
@@ -8,8 +8,9 @@ use crate::random::Random as _;
 use crate::run::injection::{
     self, FollowUpCrash, NodeCopy, OldDisks, ROLLBACK_RETRY, ROLLING_PAUSE, Rollback,
 };
+use crate::run::phases::tier::Exit;
 use crate::workload::clients;
-use crate::world::disk::{Disk, Stall};
+use crate::world::disk::{Disk, Faults};
 use klamm_log::log::checkpoint::{self, HIGH_WATERMARKS_FILE};
 use klamm_sys::net::conditions::{self, Barrier};
 use madsim::net::NetSim;
@@ -61,12 +62,8 @@ impl Runner {
         if let Some(FollowUpCrash { victims, after, power, down }) =
             injection::follow_up_crash(&self.plan, &self.decider, node)
         {
-            for state in self
-                .states
-                .iter_mut()
-                .filter(|(id, _)| victims.contains(id))
-                .map(|(_, state)| state)
-            {
+            for victim in victims {
+                let state = self.state(victim);
                 state.ledger.count_planned("relay");
                 if state.alive.is_some() {
                     state.down = down;
@@ -107,8 +104,8 @@ impl Runner {
                 | Alarm::EarlyShutdown(..)
                 | Alarm::EndSlowDisk(_)
                 | Alarm::FreeSpace(_)
-                | Alarm::RepairDisk(_) => {}
-                Alarm::RollBack => {}
+                | Alarm::RepairDisk(_)
+                | Alarm::RollBack => {}
             }
         }
         self.states.values_mut().for_each(NodeState::heal);
@@ -164,7 +161,7 @@ impl Runner {
                     self.plan.nodes().filter(|victim| all || [node, other].contains(victim))
                 {
                     self.state(victim).down = self.rng.random_range(0..=down);
-                    self.end_incarnation(victim, End::of_crash(power));
+                    self.end_incarnation(victim, Exit::of_crash(power));
                 }
             }
             Fault::Rolling { down } => {
@@ -178,9 +175,14 @@ impl Runner {
             | Fault::BreakDisk { .. }
             | Fault::FillSecondDisk { .. }
             | Fault::NoSpaceFor { .. } => return self.apply_to_disks(fault, node),
-            Fault::FailSync | Fault::FailWrite | Fault::FailReads(_) => {
-                self.arm_io_error(fault, node);
-                return false;
+            Fault::FailSync => {
+                let power = self.rng.random_ratio(1, 4);
+                return self.state(node).fail(power, |faults| faults.failing_syncs = 1);
+            }
+            Fault::FailWrite => return state.fail(false, |faults| faults.failing_writes = 1),
+            Fault::FailReads(count) => {
+                state.ledger.needs_restart = true;
+                return state.fail(false, |faults| faults.failing_reads = count);
             }
             Fault::Rot { pick, misreads, .. } => {
                 return corrupt_segments(node, &state.host.disks()[0], pick, misreads);
@@ -231,12 +233,7 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::EndSlowDisk(node));
             }
             Fault::StallDisk { lasts, only_syncs, second } => {
-                let disk = usize::from(second && state.host.disks().len() > 1);
-                state.host.disks()[disk].set_stall(Some(if only_syncs {
-                    Stall::Syncs
-                } else {
-                    Stall::Everything
-                }));
+                let disk = injection::stall(&state.host.disks(), only_syncs, second);
                 self.alarm(now + lasts, Alarm::EndDiskStall(node, disk));
             }
             Fault::FillDisk { left, lasts, files } => {
@@ -265,10 +262,7 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::FreeSpace(node));
             }
             Fault::NoSpaceFor { files, lasts, restarts } => {
-                for disk in &state.host.disks() {
-                    disk.deny_space_for(Some(files.pattern()));
-                }
-                state.ledger.is_filled = true;
+                state.ledger.deny_space(&state.host.disks(), files.pattern());
                 self.alarm(now + lasts, Alarm::FreeSpace(node));
                 for at in injection::spread(now, lasts, restarts) {
                     self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN));
@@ -278,30 +272,6 @@ impl Runner {
             other => unreachable!("{other:?} is not a disk fault"),
         }
         true
-    }
-
-    /// Makes the next operations of a node's first disk fail.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "`apply` passes no others")]
-    fn arm_io_error(&mut self, fault: Fault, node: u32) {
-        let state = self.state(node);
-        let disk = state.host.disks().remove(0);
-        match fault {
-            Fault::FailSync => {
-                let power = self.rng.random_ratio(1, 4);
-                self.state(node).ledger.expect_halt(power);
-                disk.faults(|faults| faults.failing_syncs = 1);
-            }
-            Fault::FailWrite => {
-                state.ledger.expect_halt(false);
-                disk.faults(|faults| faults.failing_writes = 1);
-            }
-            Fault::FailReads(count) => {
-                state.ledger.expect_halt(false);
-                state.ledger.needs_restart = true;
-                disk.faults(|faults| faults.failing_reads = count);
-            }
-            other => unreachable!("{other:?} is not an I/O error"),
-        }
     }
 
     /// Like `apply`, for a fault of the network.
@@ -331,23 +301,15 @@ impl Runner {
                 self.hold(self.endpoint(node), self.endpoint(other), Barrier::Drops, now + lasts);
             }
             Fault::Ring(lasts) => {
-                for (from, to) in injection::partitioned_in_ring(&self.plan, node)
-                    .flat_map(|(one, other)| [(one, other), (other, one)])
-                {
-                    self.hold(self.endpoint(from), self.endpoint(to), Barrier::Drops, now + lasts);
+                for (one, other) in injection::partitioned_in_ring(&self.plan, node) {
+                    self.cut_nodes(one, other, Barrier::Drops, now + lasts);
                 }
             }
             Fault::Refuse(lasts) => {
                 for other in self.plan.nodes().filter(|other| *other != node) {
-                    conditions::set_barrier(
-                        self.endpoint(other).machine,
-                        host::ip(node),
-                        Some(Barrier::Refuses),
-                    );
-                    self.alarm(
-                        now + lasts,
-                        Alarm::HealLink(self.endpoint(node), self.endpoint(other)),
-                    );
+                    let (own, other) = (self.endpoint(node), self.endpoint(other));
+                    conditions::set_barrier(other.machine, own.ip, Some(Barrier::Refuses));
+                    self.alarm(now + lasts, Alarm::HealLink(own, other));
                 }
             }
             Fault::LateMetadata(lasts) => self.hold_metadata(node, 0..lasts),
@@ -404,7 +366,7 @@ impl Runner {
         };
         for (node, down) in downs {
             self.state(node).down = down;
-            self.end_incarnation(node, End::Crash);
+            self.end_incarnation(node, Exit::Crash);
         }
         self.state(NODE).ledger.count_effective(name);
         for copy in copies {
@@ -440,14 +402,10 @@ impl Runner {
         let Some(&node) = spare.choose(&mut self.rng) else { return false };
         self.state(node).down = down;
         let image = observe::oracle(|oracle| oracle.image().clone());
-        let lost = self
-            .state(node)
-            .host
-            .disks()
-            .get(1)
-            .map(|disk| snapshots.on_second_disk(nodes::owner(node).node, disk, &image))
-            .unwrap_or_default();
-        self.end_incarnation(node, End::PowerLoss);
+        let second = self.state(node).host.disks().into_iter().nth(1);
+        let lost =
+            second.map(|disk| snapshots.on_second_disk(nodes::owner(node).node, &disk, &image));
+        self.end_incarnation(node, Exit::PowerLoss);
         let state = self.state(node);
         let keeps_first = matches!(fault, Fault::LoseSecondDisk { .. });
         if keeps_first {
@@ -455,17 +413,12 @@ impl Runner {
         } else {
             state.formats += 1;
         }
-        let host = state.host.clone();
-        let formats = state.formats;
-        let seconds = state.second_disks;
+        let (host, formats, seconds) = (state.host.clone(), state.formats, state.second_disks);
         let directories = nodes::directories(&self.plan, node, formats, seconds);
         if keeps_first {
+            let directory = nodes::directories(&self.plan, node, formats, seconds - 1)[1];
             observe::oracle(|oracle| {
-                oracle.on_disk_lost(
-                    node,
-                    nodes::directories(&self.plan, node, formats, seconds - 1)[1],
-                    lost,
-                )
+                oracle.on_disk_lost(node, directory, lost.unwrap_or_default())
             });
         } else {
             observe::oracle(|oracle| oracle.on_formatted(node, directories[0]));
@@ -527,8 +480,13 @@ impl Runner {
         true
     }
 
+    pub(super) fn cut_nodes(&mut self, one: u32, other: u32, barrier: Barrier, until: u64) {
+        self.hold(self.endpoint(one), self.endpoint(other), barrier, until);
+        self.hold(self.endpoint(other), self.endpoint(one), barrier, until);
+    }
+
     /// Holds the messages from one endpoint to the other, and prevents connections between them.
-    pub(super) fn hold(&mut self, from: Endpoint, to: Endpoint, barrier: Barrier, until: u64) {
+    fn hold(&mut self, from: Endpoint, to: Endpoint, barrier: Barrier, until: u64) {
         conditions::set_barrier(from.machine, to.ip, Some(barrier));
         conditions::set_barrier(to.machine, from.ip, Some(barrier));
         NetSim::current().clog_link(from.machine, to.machine);
@@ -562,11 +520,8 @@ fn corrupt_segments(node: u32, disk: &Disk, pick: u64, misreads: u32) -> bool {
         .and_then(|file| checkpoint::decode(&String::from_utf8_lossy(&file)))
         .unwrap_or_default();
     let corruptions = injection::rot(disk, pick, misreads, |folder| {
-        highs
-            .get(folder)
-            .copied()
-            .filter(|_| observe::oracle(|oracle| oracle.may_corrupt(node, folder)))
-            .unwrap_or_default()
+        let may_corrupt = || observe::oracle(|oracle| oracle.may_corrupt(node, folder));
+        highs.get(folder).copied().filter(|_| may_corrupt()).unwrap_or_default()
     });
     let took_effect = !corruptions.is_empty();
     observe::oracle(|oracle| {
@@ -584,6 +539,13 @@ impl NodeState {
         self.down = down;
         self.host.latency().arm(after % CRASH_WITHIN, self.machine, power);
         true
+    }
+
+    /// Makes the next operations of the first disk fail. That takes effect only when they happen.
+    fn fail(&mut self, power: bool, change: impl FnOnce(&mut Faults)) -> bool {
+        self.ledger.expect_halt(power);
+        self.host.disks()[0].faults(change);
+        false
     }
 
     /// Asks the node to stop, and restarts it after `down`. Returns whether it was running.

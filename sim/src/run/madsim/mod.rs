@@ -26,6 +26,7 @@ use crate::report::outcome::{Outcome, RunEnd};
 use crate::report::{Recorder, Recording, State};
 use crate::run::injection::{self, Ledger};
 use crate::run::phases::Phases;
+use crate::run::phases::tier::Exit;
 use crate::workload::SharedState;
 use crate::workload::clients;
 use crate::world::actor::BoxedActor;
@@ -123,16 +124,7 @@ enum Alarm {
     RollBack,
 }
 
-/// How a node's process ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// It exits on its own.
-    Exit,
-    Crash,
-    PowerLoss,
-}
-
-impl End {
+impl Exit {
     fn of_crash(power: bool) -> Self {
         if power { Self::PowerLoss } else { Self::Crash }
     }
@@ -220,12 +212,11 @@ impl Runner {
             .recorder
             .record(|recording| recording.register_workloads([&runner.workload, &runner.side]));
         let mut oracle = Oracle::new(nodes::first_voters(&runner.plan), runner.plan.durability);
-        oracle.enable_rules(&runner.plan, runner.workload.borrow().operations.clone());
-        oracle.enable_time_checks(&runner.plan, runner.clock.now().wall);
-        oracle.enable_bucket(&runner.plan, runner.workload.borrow().uploaded.clone());
-        oracle.enable_coordinator_checks(
+        injection::enable_checks(
+            &mut oracle,
             &runner.plan,
-            runner.workload.borrow().group_deletions.clone(),
+            &runner.workload,
+            runner.clock.now().wall,
         );
         runner.plan.nodes().for_each(|node| oracle.on_formatted(node, nodes::directory(node)));
         observe::start(
@@ -260,13 +251,7 @@ impl Runner {
         node: u32,
         sender: &mpsc::UnboundedSender<NodeEvent>,
     ) -> NodeState {
-        let latency = Arc::new(Latency::new(
-            node,
-            Decider::of_seed(self.plan.seed),
-            self.clock.clone(),
-            self.log.clone(),
-            sender.clone(),
-        ));
+        let latency = self.latency(node, sender);
         let disks =
             self.formatted(node, &latency, (0..).zip(nodes::directories(&self.plan, node, 0, 0)));
         observe::oracle(|oracle| self.old_disks.on_formatted(&self.plan, node, &disks, oracle));
@@ -278,15 +263,13 @@ impl Runner {
         );
         observe::add_node(node, host.clone());
         let machine = host::build(&self.madsim, &host);
-        NodeState {
-            host,
-            machine,
-            alive: Some(1),
-            down: 0,
-            formats: 0,
-            second_disks: 0,
-            ledger: Ledger::default(),
-        }
+        let (down, formats, second_disks, ledger) = Default::default();
+        NodeState { host, machine, alive: Some(1), down, formats, second_disks, ledger }
+    }
+
+    fn latency(&self, node: u32, sender: &mpsc::UnboundedSender<NodeEvent>) -> Arc<Latency> {
+        let (decider, clock) = (Decider::of_seed(self.plan.seed), self.clock.clone());
+        Arc::new(Latency::new(node, decider, clock, self.log.clone(), sender.clone()))
     }
 
     /// Formats new disks for a node, given their numbers and directory ids.
@@ -308,13 +291,8 @@ impl Runner {
     async fn snapshots(&self) -> ClusterSnapshot {
         let mut snapshots = ClusterSnapshot::default();
         for (node, state) in &self.states {
-            snapshots.0.extend(
-                state
-                    .host
-                    .inspect(NodeSnapshot::of)
-                    .await
-                    .map(|snapshot| (nodes::owner(*node).node, snapshot)),
-            );
+            let snapshot = state.host.inspect(NodeSnapshot::of).await;
+            snapshots.0.extend(snapshot.map(|snapshot| (nodes::owner(*node).node, snapshot)));
         }
         snapshots
     }
@@ -469,17 +447,15 @@ impl Runner {
     }
 
     /// Ends a node's incarnation, if it has not already ended.
-    fn end_incarnation(&mut self, node: u32, end: End) {
-        let (state, power) = (self.state(node), end == End::PowerLoss);
+    fn end_incarnation(&mut self, node: u32, end: Exit) {
+        let (state, power) = (self.state(node), end == Exit::PowerLoss);
         if state.alive.take().is_none() {
             return;
         }
-        observe::on_exit(node, end != End::Exit);
-        if power {
-            observe::oracle(|oracle| oracle.on_power_loss(node));
-        }
+        observe::on_exit(node, end != Exit::Shutdown);
         state.host.latency().disarm();
         if power {
+            observe::oracle(|oracle| oracle.on_power_loss(node));
             conditions::power_off(host::ip(node));
         }
         let (machine, down) = (state.machine, state.down.max(RESTART_DELAY));
@@ -494,20 +470,22 @@ impl Runner {
 
     fn on_event(&mut self, event: NodeEvent) {
         match event {
-            NodeEvent::Crashed { node, power } => self.end_incarnation(node, End::of_crash(power)),
+            NodeEvent::Crashed { node, power } => self.end_incarnation(node, Exit::of_crash(power)),
             NodeEvent::Ended { node, incarnation, .. }
                 if self.states[&node].alive != Some(incarnation) => {}
-            NodeEvent::Ended { node, outcome: Ok(()), .. } => self.end_incarnation(node, End::Exit),
+            NodeEvent::Ended { node, outcome: Ok(()), .. } => {
+                self.end_incarnation(node, Exit::Shutdown)
+            }
             NodeEvent::Ended { node, outcome: Err(why), .. } => {
                 let state = self.state(node);
-                let fault_counts = state.host.fault_counts();
-                let is_restored = injection::restore_state_file(&state.host.disks()[0], &why);
-                let verdict =
-                    if is_restored { Ok(false) } else { state.ledger.on_halt(&why, fault_counts) };
-                match verdict {
+                match state.ledger.on_halt(&why, &state.host.disks()[0], state.host.fault_counts())
+                {
                     Ok(power) => {
                         state.down = injection::HALTED_DOWN;
-                        self.end_incarnation(node, if power { End::PowerLoss } else { End::Exit });
+                        self.end_incarnation(
+                            node,
+                            if power { Exit::PowerLoss } else { Exit::Shutdown },
+                        );
                     }
                     Err(violation) => self.violations.push(format!("node {node}: {violation}")),
                 }

@@ -3,23 +3,21 @@
 //! fails.
 
 use super::host::{self, Host};
-use super::latency::Latency;
 use super::{RESTART_DELAY, Runner, bucket, observe};
 use crate::check::restore::Expected;
 use crate::plan::Plan;
 use crate::plan::{SECOND, TieringKnobs, nodes};
 use crate::random::Random as _;
+use crate::workload::script::{Script, requests};
 use crate::world::bucket::Bucket;
 use klamm_net::client::admin::Admin;
 use klamm_protocol::Response;
-use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, Offset};
+use klamm_protocol::id::Offset;
 use klamm_protocol::rng::{self, Rng};
-use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use klamm_protocol::wire::api::fetch::{FetchRequest, PartitionData};
 use klamm_protocol::wire::api::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
-use klamm_protocol::wire::batch::{Batch, BatchHeader};
-use klamm_protocol::wire::records::marker::Marker;
+use klamm_protocol::wire::batch::Batch;
 use klamm_server::remote::restore;
 use klamm_sys::clock::Clock;
 use std::net::{IpAddr, Ipv4Addr};
@@ -50,13 +48,7 @@ impl Runner {
         let plan = Plan { tiering: Some(knobs), ..Plan::plain(self.plan.seed, 1) };
         let bucket = bucket::Client::of(Bucket::new(plan.seed, knobs, objects), &self.clock);
         let (sender, _events) = mpsc::unbounded_channel();
-        let latency = Arc::new(Latency::new(
-            NODE,
-            self.decider.clone(),
-            self.clock.clone(),
-            self.log.clone(),
-            sender.clone(),
-        ));
+        let latency = self.latency(NODE, &sender);
         let disks = self.formatted(NODE, &latency, [(0, nodes::directory(NODE))].into_iter());
         let host = Arc::new(
             Host::new(&plan, NODE, disks, latency, sender).with_bucket(Some(bucket.clone())),
@@ -154,12 +146,11 @@ async fn check(expected: &Expected) -> Result<(), String> {
                 data.error_code, data.log_start_offset, data.high_watermark
             ));
         }
-        let batches =
-            Batch::all(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default())
-                .map_err(|why| why.to_string())?;
+        let batches = Batch::all(&requests::fetched_bytes(&data)).map_err(|why| why.to_string())?;
         let Some(last) = batches.last() else { break };
         next = last.header().next_offset();
-        visible.extend(committed(&batches, &data));
+        let mut is_visible = requests::visibility(&data);
+        visible.extend(batches.iter().filter(|it| is_visible(it)).map(|it| *it.header()));
     }
     if expected.visible.as_ref().is_some_and(|all| *all != visible) {
         return Err("read_committed does not return exactly the committed records".to_owned());
@@ -194,30 +185,11 @@ async fn fetch(
     expected: &Expected,
     offset: Offset,
 ) -> Result<PartitionData, String> {
-    let partition = FetchPartition {
-        partition: expected.index,
-        fetch_offset: offset,
-        partition_max_bytes: 1 << 20,
-        ..Default::default()
-    };
-    let topics = vec![FetchTopic {
-        topic: expected.topic.clone(),
-        partitions: vec![partition],
-        ..Default::default()
-    }];
     let is_end = offset >= expected.offsets.end;
     let request = FetchRequest {
-        replica_id: BrokerId(-1),
-        max_bytes: 1 << 20,
-        session_epoch: -1,
-        topics,
-        ..Default::default()
-    };
-    let request = FetchRequest {
         isolation_level: 1,
-        min_bytes: 1,
         max_wait_ms: if is_end { 0 } else { 500 },
-        ..request
+        ..Script::fetch_request((&expected.topic, expected.index.0), offset)
     };
     let served = |response| {
         let Response::Fetch(mut response) = response else { return None };
@@ -235,24 +207,4 @@ async fn fetch(
         }
     }
     Err(format!("a fetch from offset {offset} returns nothing"))
-}
-
-/// Filters a response as Kafka's consumer does.
-fn committed(batches: &[Batch], data: &PartitionData) -> Vec<BatchHeader> {
-    let mut listed = data.aborted_transactions.clone().unwrap_or_default();
-    let mut aborted = SortedSet::new();
-    let is_visible = |batch: &&Batch| {
-        let header = batch.header();
-        aborted.extend(
-            listed
-                .extract_if(.., |it| it.first_offset < header.next_offset())
-                .map(|it| it.producer_id),
-        );
-        if Marker::of(batch).is_some_and(|marker| !marker.is_commit) {
-            aborted.remove(&header.producer_id);
-        }
-        !(header.is_control()
-            || (header.is_transactional() && aborted.contains(&header.producer_id)))
-    };
-    batches.iter().filter(is_visible).map(|batch| *batch.header()).collect()
 }

@@ -212,14 +212,6 @@ fn api_versions() -> Request {
 }
 
 fn produce(id: i32, acks: i16, bytes: usize) -> Bytes {
-    frame(
-        id,
-        PRODUCE_VERSION,
-        produce_request(
-            (canary::TOPIC, 1),
-            acks,
-            &batch(Timestamp(0), bytes).finish(Identity::NONE),
-        )
-        .into(),
-    )
+    let batch = batch(Timestamp(0), bytes).finish(Identity::NONE);
+    frame(id, PRODUCE_VERSION, produce_request((canary::TOPIC, 1), acks, &batch).into())
 }

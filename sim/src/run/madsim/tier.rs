@@ -1,6 +1,6 @@
 //! Full nodes as a tier of the shared phases.
 
-use super::{End, Runner, host, observe, sockets};
+use super::{Runner, host, observe, sockets};
 use crate::check::Oracle;
 use crate::check::at_rest::Resources;
 use crate::plan::SECOND;
@@ -80,14 +80,8 @@ impl Tier for Runner {
             Disruption::Down(exit) => Tier::restart(self, node, exit, lasts),
             Disruption::Pause => self.pause(self.endpoint(node).machine, until),
             Disruption::Cut { other, refuses } => {
-                for (from, to) in [(node, other), (other, node)] {
-                    self.hold(
-                        self.endpoint(from),
-                        self.endpoint(to),
-                        if refuses { Barrier::Refuses } else { Barrier::Drops },
-                        until,
-                    );
-                }
+                let barrier = if refuses { Barrier::Refuses } else { Barrier::Drops };
+                self.cut_nodes(node, other, barrier, until);
             }
             Disruption::SlowLink { other, by } => {
                 self.slow_link([(node, other), (other, node)], by, lasts)
@@ -111,13 +105,9 @@ impl Tier for Runner {
         let client = sockets::start(&self.madsim, &self.plan, host::ip(node));
         while !client.is_finished() && self.run_until(self.now() + SECOND / 10).await {}
         if self.violations.is_empty() {
-            self.violations.extend(
-                client
-                    .await
-                    .expect("the client is not killed")
-                    .err()
-                    .map(|what| format!("sockets: node {node}: {what}")),
-            );
+            let verdict = client.await.expect("the client is not killed");
+            self.violations
+                .extend(verdict.err().map(|what| format!("sockets: node {node}: {what}")));
         }
     }
 
@@ -131,8 +121,7 @@ impl Tier for Runner {
         self.state(node).down = down;
         match exit {
             Exit::Shutdown => _ = self.state(node).restart(down),
-            Exit::Crash => self.end_incarnation(node, End::Crash),
-            Exit::PowerLoss => self.end_incarnation(node, End::PowerLoss),
+            Exit::Crash | Exit::PowerLoss => self.end_incarnation(node, exit),
         }
     }
 
@@ -170,15 +159,10 @@ impl Tier for Runner {
             Outage::Crash(victim)
             | Outage::CrashWhileJoining(victim)
             | Outage::PowerLoss(victim) => {
-                self.state(victim).down = PERMANENT;
-                return self.end_incarnation(
-                    victim,
-                    if outage == Outage::PowerLoss(victim) { End::PowerLoss } else { End::Crash },
-                );
+                let exit = Exit::of_crash(outage == Outage::PowerLoss(victim));
+                return Tier::restart(self, victim, exit, PERMANENT);
             }
         };
-        for (from, to) in others.into_iter().flat_map(|other| [(one, other), (other, one)]) {
-            self.hold(self.endpoint(from), self.endpoint(to), Barrier::Drops, until);
-        }
+        others.into_iter().for_each(|other| self.cut_nodes(one, other, Barrier::Drops, until));
     }
 }

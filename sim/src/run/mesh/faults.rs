@@ -1,6 +1,6 @@
 //! Injects the plan's faults into the mesh, and counts those that take effect.
 
-use super::{Alarm, NodeState, Runner, formatted, with_new_second_disk};
+use super::{Alarm, NodeState, Runner, formatted, with_new_disks};
 use crate::cluster::mesh::kafka_dialect::KafkaDialect;
 use crate::cluster::mesh::{Garble, TriggeredCrash};
 use crate::plan::{Fault, Mistake};
@@ -12,7 +12,7 @@ use crate::run::injection::{
 use crate::run::offline;
 use crate::world::actor::ClientId;
 use crate::world::decisions::Subject;
-use crate::world::disk::{FaultCounts, Stall};
+use crate::world::disk::{FaultCounts, Faults};
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_protocol::id::{DirId, Offset};
 
@@ -144,9 +144,7 @@ impl Runner {
                 self.alarm(now + lasts, Alarm::EndSlowDisk(node));
             }
             Fault::StallDisk { lasts, only_syncs, second } => {
-                let disk = usize::from(second && self.plan.disks > 1);
-                let stall = if only_syncs { Stall::Syncs } else { Stall::Everything };
-                self.mesh.node(node).disks()[disk].set_stall(Some(stall));
+                let disk = injection::stall(self.mesh.node(node).disks(), only_syncs, second);
                 self.alarm(now + lasts, Alarm::EndDiskStall(node, disk));
             }
             Fault::FailSync => {
@@ -176,10 +174,8 @@ impl Runner {
                 self.fill_disks(node, 1, now + lasts, |faults, _| faults.capacity = Some(0))
             }
             Fault::NoSpaceFor { files, lasts, restarts } => {
-                for disk in self.mesh.node(node).disks() {
-                    disk.deny_space_for(Some(files.pattern()));
-                }
-                self.state(node).ledger.is_filled = true;
+                let disks = self.mesh.node(node).disks().to_vec();
+                self.state(node).ledger.deny_space(&disks, files.pattern());
                 self.alarm(now + lasts, Alarm::FreeSpace(node));
                 for at in injection::spread(now, lasts, restarts) {
                     self.alarm(at, Alarm::Restart(node, injection::HALTED_DOWN));
@@ -389,33 +385,22 @@ impl Runner {
             return;
         }
         self.second_disk_loss = None;
-        let lost = self
-            .mesh
-            .node(node)
-            .broker()
-            .map(|broker| broker.view().held_in(DirId(1)).collect())
-            .unwrap_or_default();
+        let broker = self.mesh.node(node).broker();
+        let lost = broker.map(|it| it.view().held_in(DirId(1)).collect()).unwrap_or_default();
         self.mesh.crash(node, true);
         let NodeState { formats, second_disks, .. } = *self.state(node);
-        self.mesh.oracle().on_disk_lost(
-            node,
-            nodes::directories(&self.plan, node, formats, second_disks)[1],
-            lost,
-        );
+        let directory = nodes::directories(&self.plan, node, formats, second_disks)[1];
+        self.mesh.oracle().on_disk_lost(node, directory, lost);
         self.count_disk_faults(node);
         let state = self.state(node);
         (state.down, state.second_disks) = (down, state.second_disks + 1);
         let second_disks = state.second_disks;
         state.ledger.count_effective(Fault::LoseSecondDisk { within: 0, down }.name());
         self.mesh.log_event(node, "lost its second disk".to_owned());
-        let replacement = with_new_second_disk(
-            &self.plan,
-            &self.decider,
-            node,
-            self.mesh.node(node),
-            formats,
-            second_disks,
-        );
+        let kept =
+            (self.mesh.node(node).latency().clone(), vec![self.mesh.node(node).disk().clone()]);
+        let directories = nodes::directories(&self.plan, node, formats, second_disks);
+        let replacement = with_new_disks(&self.plan, &self.decider, node, &directories, kept);
         self.mesh.replace(node, replacement);
         let left = self.mesh.node(node).fault_counts();
         self.state(node).ledger.on_disk_replaced(left);
@@ -438,13 +423,8 @@ impl Runner {
         }
         for fault in std::mem::take(&mut self.at_start) {
             if let Fault::Spoil { what, pick } = fault {
-                if !injection::corrupt_files(
-                    &disks,
-                    (what, pick),
-                    &self.plan,
-                    self.mesh.oracle(),
-                    node,
-                ) {
+                let oracle = self.mesh.oracle();
+                if !injection::corrupt_files(&disks, (what, pick), &self.plan, oracle, node) {
                     continue;
                 }
             } else {
@@ -473,13 +453,7 @@ impl Runner {
     }
 
     /// Makes the node's disks, from the given one on, full until the given time.
-    fn fill_disks(
-        &mut self,
-        node: u32,
-        from: usize,
-        until: u64,
-        fill: impl Fn(&mut crate::world::disk::Faults, u64),
-    ) {
+    fn fill_disks(&mut self, node: u32, from: usize, until: u64, fill: impl Fn(&mut Faults, u64)) {
         for disk in self.mesh.node(node).disks().iter().skip(from) {
             let used = disk.used();
             disk.faults(|faults| fill(faults, used));
@@ -592,12 +566,7 @@ impl Runner {
 
     /// Fails a disk of a node. The node stops if the disk holds its metadata. Otherwise it
     /// continues without the disk until it is restarted.
-    fn fail(
-        &mut self,
-        node: u32,
-        power: bool,
-        change: impl FnOnce(&mut crate::world::disk::Faults),
-    ) {
+    fn fail(&mut self, node: u32, power: bool, change: impl FnOnce(&mut Faults)) {
         let second = self.plan.disks > 1 && self.rng.random_bool(0.5);
         if second {
             self.state(node).ledger.needs_restart = true;

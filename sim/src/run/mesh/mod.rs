@@ -181,17 +181,8 @@ impl Runner {
             plan,
             decider,
         };
-        runner
-            .mesh
-            .oracle()
-            .enable_rules(&runner.plan, runner.workload.borrow().operations.clone());
         let origin = runner.mesh.client_now().wall;
-        runner.mesh.oracle().enable_time_checks(&runner.plan, origin);
-        runner.mesh.oracle().enable_bucket(&runner.plan, runner.workload.borrow().uploaded.clone());
-        runner.mesh.oracle().enable_coordinator_checks(
-            &runner.plan,
-            runner.workload.borrow().group_deletions.clone(),
-        );
+        injection::enable_checks(runner.mesh.oracle(), &runner.plan, &runner.workload, origin);
         if let Some(dialect) = KafkaDialect::of(&runner.plan) {
             runner.mesh.use_kafka_dialect(dialect);
         }
@@ -382,13 +373,9 @@ impl Runner {
         if why == "stopped" {
             return;
         }
-        let fault_counts = self.mesh.node(node).fault_counts();
-        let is_restored = injection::restore_state_file(self.mesh.node(node).disk(), why);
-        let verdict = if is_restored {
-            Ok(false)
-        } else {
-            self.state(node).ledger.on_halt(why, fault_counts)
-        };
+        let (disk, counts) =
+            (self.mesh.node(node).disk().clone(), self.mesh.node(node).fault_counts());
+        let verdict = self.state(node).ledger.on_halt(why, &disk, counts);
         self.state(node).down = injection::HALTED_DOWN;
         match verdict {
             Err(violation) => {
@@ -453,28 +440,23 @@ impl Runner {
 /// A node whose disks have been reformatted `formats` times.
 fn formatted(plan: &Plan, decider: &Decider, node: u32, formats: u32) -> Node {
     let latency = MeshLatency::new(decider.clone(), node);
-    let disks: Vec<Disk> = (0..plan.disks)
-        .map(|disk| Disk::new(decider.clone(), node, disk, Arc::new(latency.clone())))
-        .collect();
     let directories = nodes::directories(plan, node, formats, 0);
-    offline::format(plan, node, &disks, &directories);
-    Node::new(spec(plan, node, &directories), disks, latency)
+    with_new_disks(plan, decider, node, &directories, (latency, Vec::new()))
 }
 
-/// A node whose second disk has been replaced the given number of times.
-fn with_new_second_disk(
+/// A node that keeps the given disks, and has newly formatted ones for its other `directories`.
+fn with_new_disks(
     plan: &Plan,
     decider: &Decider,
-    number: u32,
-    node: &Node,
-    formats: u32,
-    seconds: u32,
+    node: u32,
+    directories: &[Uuid],
+    (latency, mut disks): (MeshLatency, Vec<Disk>),
 ) -> Node {
-    let latency = node.latency().clone();
-    let directories = nodes::directories(plan, number, formats, seconds);
-    let second = Disk::new(decider.clone(), number, 1, Arc::new(latency.clone()));
-    offline::format(plan, number, std::slice::from_ref(&second), &directories[1..]);
-    Node::new(spec(plan, number, &directories), vec![node.disks()[0].clone(), second], latency)
+    let (kept, new) =
+        (disks.len(), |at| Disk::new(decider.clone(), node, at, Arc::new(latency.clone())));
+    disks.extend((kept as u32..plan.disks).map(new));
+    offline::format(plan, node, &disks[kept..], &directories[kept..]);
+    Node::new(spec(plan, node, directories), disks, latency)
 }
 
 fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {

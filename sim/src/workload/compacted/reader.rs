@@ -8,7 +8,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::api::fetch::PartitionData;
 use klamm_protocol::wire::batch::Batch;
-use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::wire::record::Record;
 use std::time::Duration;
 
 /// A Fetch version that only the leader serves.
@@ -106,10 +106,7 @@ impl Pass {
         let batches = Batch::all(&requests::fetched_bytes(data))
             .map_err(|bad| format!("a consumer received a corrupt batch [{bad}]"))?;
         for batch in &batches {
-            let records: Vec<Record> = Records::of(batch, 16 << 20)
-                .and_then(Iterator::collect)
-                .map_err(|bad| format!("cannot decode a record [{bad}]"))?;
-            for record in records {
+            for record in requests::records_of(batch)? {
                 if record.offset.0 >= self.position {
                     self.read_record(ledger, &record, (start, high))?;
                 }

@@ -2,6 +2,7 @@
 //! move forward to just before each limit, and then to just after it.
 
 use super::{Cluster, transaction};
+use crate::workload::script::requests::BROKER;
 use crate::workload::script::{Outcome, Script, batch, require, require_ok};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, ProducerEpoch, ProducerId, Sequence};
@@ -29,29 +30,24 @@ struct Nodes {
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     if cluster.plan.nodes == 1 || cluster.plan.has_kafka_without_extensions() {
         // No second clock confirms these jumps.
-        cluster
-            .configure_cluster(cluster.entry, "log.clock.jump.probation.ms", "0".to_owned())
-            .await?;
+        let probation = ("log.clock.jump.probation.ms", Some("0"));
+        cluster.configure(cluster.entry, (BROKER, ""), &[probation]).await?;
     }
     let kept = cluster.create_topic(KEPT, 1, &[]).await?;
     let rolled = cluster
         .create_topic(ROLLED, 1, &[("segment.ms", "3600000"), ("retention.ms", "259200000")])
         .await?;
-    let lags = [("min.compaction.lag.ms", "172800000"), ("max.compaction.lag.ms", "172800000")];
-    let compacted = cluster
-        .create_topic(
-            COMPACTED,
-            1,
-            &[("cleanup.policy", "compact"), ("segment.ms", "3600000"), lags[0], lags[1]],
-        )
-        .await?;
+    let compacting = [
+        ("cleanup.policy", "compact"),
+        ("segment.ms", "3600000"),
+        ("min.compaction.lag.ms", "172800000"),
+        ("max.compaction.lag.ms", "172800000"),
+    ];
+    let compacted = cluster.create_topic(COMPACTED, 1, &compacting).await?;
     let of_group = cluster.coordinator(cluster.entry, 0, GROUP).await?;
     let of_id = cluster.coordinator(cluster.entry, 1, ID).await?;
-    let append = async |node, topic| {
-        cluster
-            .produce(node, (topic, 0), -1, &batch(cluster.wall(), 8).finish(Identity::NONE))
-            .await
-    };
+    let append =
+        async |node, topic| cluster.produce(node, (topic, 0), -1, &cluster.record(8)).await;
 
     let identity =
         Identity { id: ProducerId(1 << 40), epoch: ProducerEpoch(0), sequence: Sequence(0) };
@@ -86,34 +82,21 @@ async fn check_limits(cluster: &Cluster, nodes: Nodes, age: i64) -> Outcome {
     let id_limit =
         cluster.plan.transactions.map_or(7 * DAY, |knobs| knobs.id_expiration_ms.cast_signed());
     let offset_limit = if cluster.plan.idles { MINUTE } else { 7 * DAY };
-    let first = cluster
-        .fetch(compacted, Script::fetch_request((COMPACTED, 0), Offset(0)))
-        .await?
-        .1
-        .first()
-        .map(|it| it.header().base_offset);
+    let first =
+        cluster.first_offset(compacted, Script::fetch_request((COMPACTED, 0), Offset(0))).await?;
     let is_id_gone = transaction::describe(cluster, of_id, ID).await?.error_code
         == ErrorCode::TRANSACTIONAL_ID_NOT_FOUND;
     let rolled_start = cluster.list_offset(rolled, (ROLLED, 0), -2).await?;
+    let are_producers_gone = transaction::producers(cluster, kept, KEPT).await?.is_empty();
+    let kept_start = cluster.list_offset(kept, (KEPT, 0), -2).await?;
+    let committed = cluster.committed(of_group, GROUP, KEPT).await?;
     [
-        (
-            "producer.id.expiration.ms",
-            DAY,
-            transaction::producers(cluster, kept, KEPT).await?.is_empty(),
-        ),
+        ("producer.id.expiration.ms", DAY, are_producers_gone),
         ("min.compaction.lag.ms", 2 * DAY, first > Some(Offset(0))),
         ("a topic's retention.ms", 3 * DAY, rolled_start > Offset(0)),
         ("segment.ms", 5 * DAY, rolled_start > Offset(1)),
-        (
-            "log.retention.hours",
-            7 * DAY,
-            cluster.list_offset(kept, (KEPT, 0), -2).await? > Offset(0),
-        ),
-        (
-            "offsets.retention.minutes",
-            offset_limit,
-            cluster.committed(of_group, GROUP, KEPT).await? == Ok(-1),
-        ),
+        ("log.retention.hours", 7 * DAY, kept_start > Offset(0)),
+        ("offsets.retention.minutes", offset_limit, committed == Ok(-1)),
         ("transactional.id.expiration.ms", id_limit, is_id_gone),
     ]
     .into_iter()

@@ -75,14 +75,9 @@ async fn rebalance(
     let other = cluster.fork();
     let generation = leader.generation + 1;
     let rejoins = async {
+        let heartbeat = async || leader.heartbeat(cluster, node).await;
         cluster
-            .eventually(async || {
-                require(
-                    "a heartbeat during a rebalance",
-                    leader.heartbeat(cluster, node).await?,
-                    E::REBALANCE_IN_PROGRESS,
-                )
-            })
+            .await_value("a heartbeat during a rebalance", E::REBALANCE_IN_PROGRESS, heartbeat)
             .await?;
         leader.join(cluster, node).await
     };
@@ -149,20 +144,12 @@ async fn reject_invalid_members(cluster: &Cluster, node: u32, member: &ClassicMe
         ("common", Duration::from_millis(499), E::INVALID_SESSION_TIMEOUT),
         ("common", Duration::from_millis(1_800_001), E::INVALID_SESSION_TIMEOUT),
     ] {
-        require(
-            "an invalid JoinGroup",
-            ClassicMember::new(GROUP, &[protocol], session, second)
-                .join(cluster, node)
-                .await?
-                .error_code,
-            code,
-        )?;
+        let mut invalid = ClassicMember::new(GROUP, &[protocol], session, second);
+        require("an invalid JoinGroup", invalid.join(cluster, node).await?.error_code, code)?;
     }
-    require(
-        "DeleteGroups of a group with members",
-        delete(cluster, node).await?,
-        E::NON_EMPTY_GROUP,
-    )?;
+    let delete = DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] };
+    let code = cluster.call_for_error(node, delete).await?;
+    require("DeleteGroups of a group with members", code, E::NON_EMPTY_GROUP)?;
     for other in cluster.plan.brokers().filter(|other| *other != node).take(2) {
         require(
             "a heartbeat to another broker",
@@ -195,7 +182,7 @@ async fn fill_and_leave(cluster: &Cluster, node: u32) -> Outcome {
             member_id: member.id().to_owned(),
             members: Vec::new(),
         };
-        require_ok("LeaveGroup", cluster.call(node, leave).await?.error_code)?;
+        cluster.call_ok(node, leave).await?;
         require(
             "a heartbeat after LeaveGroup",
             member.heartbeat(cluster, node).await?,
@@ -208,14 +195,4 @@ async fn fill_and_leave(cluster: &Cluster, node: u32) -> Outcome {
 async fn describe(cluster: &Cluster, node: u32) -> Outcome<DescribedGroup> {
     let request = DescribeGroupsRequest { groups: vec![GROUP.to_owned()], ..Default::default() };
     Ok(cluster.call(node, request).await?.groups.pop().unwrap_or_default())
-}
-
-async fn delete(cluster: &Cluster, node: u32) -> Outcome<E> {
-    let mut response =
-        cluster.call(node, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] }).await?;
-    response
-        .results
-        .pop()
-        .map(|result| result.error_code)
-        .ok_or_else(|| "the DeleteGroups response is empty".to_owned())
 }

@@ -9,9 +9,6 @@ use klamm_protocol::rng;
 use klamm_protocol::wire::api::consumer_group_describe::{
     ConsumerGroupDescribeRequest, DescribedGroup,
 };
-use klamm_protocol::wire::api::create_partitions::{
-    CreatePartitionsRequest, CreatePartitionsTopic,
-};
 
 const GROUP: &str = "scenario-consumer";
 const TOPIC: &str = "scenario-subscribed";
@@ -32,14 +29,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     first.request.server_assignor = Some(if is_uniform { "uniform" } else { "range" }.to_owned());
     await_partitions(cluster, node, &mut first, 2).await?;
 
-    let topics =
-        vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 4, assignments: None }];
-    cluster
-        .call(
-            cluster.entry,
-            CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false },
-        )
-        .await?;
+    cluster.grow_topic(TOPIC, 4).await?;
     await_partitions(cluster, node, &mut first, 4).await?;
     reject_invalid_members(cluster, node, &first).await?;
 

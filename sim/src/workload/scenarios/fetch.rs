@@ -1,10 +1,9 @@
 //! How long a fetch waits, and the size of the session cache (KIP-227).
 
 use super::Cluster;
-use crate::workload::script::{Outcome, Script, batch, both, require};
+use crate::workload::script::{Outcome, Script, both, require};
 use klamm_protocol::id::Offset;
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const PARTITION: (&str, i32) = ("scenario-fetch", 0);
@@ -12,7 +11,7 @@ const PARTITION: (&str, i32) = ("scenario-fetch", 0);
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let leader = cluster.create_topic(PARTITION.0, 1, &[]).await?;
     let producer = cluster.fork();
-    let record = batch(cluster.wall(), 100).finish(Identity::NONE);
+    let record = cluster.record(100);
     let wait = 4 * cluster.bounds.slack;
     let max_wait_ms = i32::try_from(wait.as_millis()).expect("a few seconds");
     let at = |offset| Script::fetch_request(PARTITION, Offset(offset));

@@ -1,29 +1,23 @@
 //! The size limits of a fetch for two partitions, at their exact values (KIP-74), and the size of a
 //! log.
 
-use super::{Cluster, assignment, topic};
-use crate::workload::script::{Outcome, Script, batch, require};
+use super::{Cluster, ONE_IN_SYNC};
+use crate::workload::script::{Outcome, Script, require};
 use klamm_protocol::id::{Offset, PartitionIndex};
-use klamm_protocol::wire::api::create_topics::CreatableTopic;
 use klamm_protocol::wire::api::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsRequest,
 };
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest};
-use klamm_protocol::wire::record::Identity;
 
 const TOPIC: &str = "scenario-sizes";
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
-    let assignments = (0..2).map(|index| assignment(index, &[cluster.entry])).collect();
-    cluster
-        .create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) })
-        .await?;
-    let record = batch(cluster.wall(), 100).finish(Identity::NONE);
+    cluster.create_on(&[cluster.entry], TOPIC, 2, ONE_IN_SYNC).await?;
+    let record = cluster.record(100);
     let size = record.header().bytes.cast_signed();
     for index in [0, 0, 1, 1] {
-        cluster
-            .produce(cluster.await_leader((TOPIC, index)).await?, (TOPIC, index), -1, &record)
-            .await?;
+        let leader = cluster.await_leader((TOPIC, index)).await?;
+        cluster.produce(leader, (TOPIC, index), -1, &record).await?;
     }
     // The offset of the first partition, the limits of the response and of each partition, and the
     // batches that each returns.
@@ -47,12 +41,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
             fetch_offset: Offset::ZERO,
             ..partitions[0].clone()
         });
-        let read = cluster
-            .call(cluster.entry, request)
-            .await?
-            .responses
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
+        let topics = cluster.call(cluster.entry, request).await?.responses;
+        let read = topics.into_iter().flat_map(|topic| topic.partitions);
         let batches =
             read.map(|it| it.records.map_or(0, |records| records.len()) / size as usize).collect();
         require(
@@ -65,15 +55,9 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         topic: TOPIC.to_owned(),
         partitions: vec![PartitionIndex(0)],
     }]);
-    let dirs = cluster
-        .call(cluster.entry, DescribeLogDirsRequest { topics, ..Default::default() })
-        .await?
-        .results;
-    let sizes = dirs
-        .iter()
-        .flat_map(|dir| &dir.topics)
-        .flat_map(|topic| &topic.partitions)
-        .map(|it| it.partition_size)
-        .collect();
+    let request = DescribeLogDirsRequest { topics, ..Default::default() };
+    let dirs = cluster.call(cluster.entry, request).await?.results;
+    let partitions = dirs.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions);
+    let sizes = partitions.map(|it| it.partition_size).collect();
     require("the size in DescribeLogDirs", sizes, vec![2 * i64::from(size)])
 }

@@ -1,13 +1,13 @@
 //! A generated sequence of valid and invalid requests, whose responses the executable specification
 //! checks in every field.
 
-use super::{Cluster, POLL};
+use super::Cluster;
 use crate::random::Random as _;
-use crate::workload::script::{Outcome, ScriptTransport, require_ok};
+use crate::workload::script::{Outcome, ScriptTransport};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::rng;
 use klamm_protocol::time::Now;
-use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntryData, OpData};
+use klamm_protocol::wire::api::alter_client_quotas::{EntryData, OpData};
 use klamm_protocol::wire::api::describe_client_quotas::DescribeClientQuotasRequest;
 use klamm_protocol::{ApiKey, Request, Response};
 use klamm_spec::{Endpoint, LocalFuture, Sequence, Transport};
@@ -48,27 +48,11 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 
 /// A sequence skips fetch sessions and long polls if any client has a quota.
 async fn remove_quotas(cluster: &Cluster) -> Outcome {
-    for entry in cluster
-        .call(cluster.entry, DescribeClientQuotasRequest::default())
-        .await?
-        .entries
-        .unwrap_or_default()
-    {
-        let ops = entry
-            .values
-            .into_iter()
-            .map(|it| OpData { key: it.key, value: it.value, remove: true })
-            .collect();
-        let request = AlterClientQuotasRequest {
-            entries: vec![EntryData { entity: entry.entity, ops }],
-            validate_only: false,
-        };
-        cluster
-            .call(cluster.entry, request)
-            .await?
-            .entries
-            .iter()
-            .try_for_each(|it| require_ok("AlterClientQuotas", it.error_code))?;
+    let quotas = cluster.call(cluster.entry, DescribeClientQuotasRequest::default()).await?;
+    for entry in quotas.entries.unwrap_or_default() {
+        let values = entry.values.into_iter();
+        let ops = values.map(|it| OpData { key: it.key, value: it.value, remove: true }).collect();
+        cluster.alter_quotas(EntryData { entity: entry.entity, ops }).await?;
     }
     Ok(())
 }
@@ -77,18 +61,11 @@ async fn remove_quotas(cluster: &Cluster) -> Outcome {
 fn unverified_id(version: i16, request: &Request, response: &Response) -> Option<String> {
     match (request, response) {
         (Request::Produce(request), Response::Produce(response)) => {
-            let has = |code| {
-                response
-                    .responses
-                    .iter()
-                    .flat_map(|topic| &topic.partition_responses)
-                    .any(|it| it.error_code == code)
-            };
+            let results = || response.responses.iter().flat_map(|topic| &topic.partition_responses);
+            let has = |code| results().any(|it| it.error_code == code);
             // Beside a write that succeeded, that error is about a sequence gap.
-            request
-                .transactional_id
-                .clone()
-                .filter(|_| has(ErrorCode::NOT_ENOUGH_REPLICAS) && !has(ErrorCode::NONE))
+            let is_unverified = has(ErrorCode::NOT_ENOUGH_REPLICAS) && !has(ErrorCode::NONE);
+            request.transactional_id.clone().filter(|_| is_unverified)
         }
         (Request::TxnOffsetCommit(request), Response::TxnOffsetCommit(response)) => {
             let mut results = response.topics.iter().flat_map(|topic| &topic.partitions);
@@ -151,9 +128,7 @@ impl Transport for Restarting<'_> {
             // Coordinators commit their background writes meanwhile.
             self.sleep(self.cluster.bounds.slack).await;
             self.cluster.shared().borrow_mut().awaits_restart = true;
-            while self.cluster.shared().borrow().awaits_restart {
-                self.sleep(POLL).await;
-            }
+            self.cluster.await_restart().await;
         };
         self.before_steps.contains(&step).then(|| Box::pin(restart) as LocalFuture<'_, ()>)
     }

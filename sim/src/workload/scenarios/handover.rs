@@ -1,19 +1,13 @@
 //! Producers with acks=1 write through each kind of planned leader change. No fault interferes, so
 //! the last leader has every acknowledged record.
 
-use super::{Cluster, POLL, assignment, topic};
-use crate::workload::script::{Outcome, Script, both, require, require_ok};
+use super::{Cluster, ONE_IN_SYNC, broker_ids};
+use crate::workload::script::{Outcome, Script, batch_of, both, requests, require, require_ok};
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
-use klamm_protocol::wire::api::alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use klamm_protocol::wire::api::create_topics::CreatableTopic;
-use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
-use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Records};
+use klamm_protocol::id::Offset;
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const TOPIC: &str = "scenario-handover";
@@ -30,24 +24,20 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let one = cluster.entry;
     let mut acknowledged = Vec::new();
     let Some(other) = cluster.plan.brokers().find(|node| *node != one) else { return Ok(()) };
-    let assignments = vec![assignment(0, &[other, one])];
-    cluster
-        .create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) })
-        .await?;
+    cluster.create_on(&[other, one], TOPIC, 1, ONE_IN_SYNC).await?;
 
     let election = async {
         reassign(cluster, &[one, other]).await?;
         elect(cluster).await
     };
     acknowledged.extend(write_during(cluster, (other, 2), "a preferred election", election).await?);
-    acknowledged.extend(
-        write_during(cluster, (one, 2), "the removal of the leader", reassign(cluster, &[other]))
-            .await?,
-    );
-    acknowledged.extend(
-        write_during(cluster, (other, 1), "a move to a new replica", reassign(cluster, &[one]))
-            .await?,
-    );
+    for (state, name, target) in [
+        ((one, 2), "the removal of the leader", other),
+        ((other, 1), "a move to a new replica", one),
+    ] {
+        acknowledged
+            .extend(write_during(cluster, state, name, reassign(cluster, &[target])).await?);
+    }
     await_state(cluster, (one, 1)).await?;
     reassign(cluster, &[one, other]).await?;
     let shutdown = async {
@@ -55,9 +45,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         Ok(())
     };
     acknowledged.extend(write_during(cluster, (one, 2), "a controlled shutdown", shutdown).await?);
-    while cluster.shared().borrow().awaits_restart {
-        cluster.sleep(POLL).await;
-    }
+    cluster.await_restart().await;
 
     let stored = cluster.eventually(async || read_all(cluster).await).await?;
     if let Some((offset, _, change)) =
@@ -73,12 +61,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
 /// Waits until `leader` serves the partition with `replicas` replicas, all in sync.
 async fn await_state(cluster: &Cluster, (leader, replicas): (u32, usize)) -> Outcome {
     let has_state = async || {
-        let state = cluster
-            .describe_topic(leader, TOPIC)
-            .await?
-            .partitions
-            .pop()
-            .ok_or("the topic has no partition")?;
+        let mut partitions = cluster.describe_topic(leader, TOPIC).await?.partitions;
+        let state = partitions.pop().ok_or("the topic has no partition")?;
         let actual =
             (state.leader_id.0.cast_unsigned(), state.replica_nodes.len(), state.isr_nodes.len());
         require(
@@ -122,15 +106,8 @@ async fn write(
     let mut acknowledged = Vec::new();
     while cluster.now() < deadline {
         let value = Bytes::from(format!("{change} {producer} {}", acknowledged.len()));
-        let mut batch = BatchBuilder::new(Compression::None, None);
-        batch.push(
-            cluster.wall(),
-            &Payload { key: None, value: Some(value.clone()), headers: Vec::new() },
-        );
-        let Ok(offset) = script.produce(leader, PARTITION, 1, &batch.finish(Identity::NONE)).await
-        else {
-            return Ok(acknowledged);
-        };
+        let batch = batch_of(cluster.wall(), None, value.clone()).finish(Identity::NONE);
+        let Ok(offset) = script.produce(leader, PARTITION, 1, &batch).await else { break };
         acknowledged.push((offset, value, change));
         script.sleep(PAUSE).await;
     }
@@ -138,40 +115,17 @@ async fn write(
 }
 
 async fn reassign(cluster: &Cluster, nodes: &[u32]) -> Outcome {
-    let replicas = Some(nodes.iter().map(|node| BrokerId(node.cast_signed())).collect());
-    let partitions = vec![ReassignablePartition { partition_index: PartitionIndex(0), replicas }];
-    let topics = vec![ReassignableTopic { name: TOPIC.to_owned(), partitions }];
-    let response = cluster
-        .call(cluster.entry, AlterPartitionReassignmentsRequest { topics, ..Default::default() })
-        .await?;
-    require_ok("AlterPartitionReassignments", response.error_code)?;
-    response
-        .responses
-        .iter()
-        .flat_map(|it| &it.partitions)
-        .try_for_each(|it| require_ok("AlterPartitionReassignments", it.error_code))
+    let request = requests::reassign(PARTITION, Some(broker_ids(nodes)), 60_000);
+    cluster.call_ok(cluster.entry, request).await.map(drop)
 }
 
 async fn elect(cluster: &Cluster) -> Outcome {
-    let topic_partitions = Some(vec![TopicPartitions {
-        topic: TOPIC.to_owned(),
-        partitions: vec![PartitionIndex(0)],
-    }]);
-    let response = cluster
-        .call(
-            cluster.entry,
-            ElectLeadersRequest { election_type: 0, topic_partitions, timeout_ms: 10_000 },
-        )
-        .await?;
-    let codes = response
-        .replica_election_results
-        .iter()
-        .flat_map(|it| &it.partition_result)
-        .map(|it| it.error_code);
-    // An automatic election may have been quicker.
-    codes
-        .filter(|code| *code != ErrorCode::ELECTION_NOT_NEEDED)
-        .try_for_each(|code| require_ok("ElectLeaders", code))
+    let request = requests::elect_preferred(Some(PARTITION), 10_000);
+    match cluster.call_for_error(cluster.entry, request).await? {
+        // An automatic election may have been quicker.
+        ErrorCode::ELECTION_NOT_NEEDED => Ok(()),
+        code => require_ok("ElectLeaders", code),
+    }
 }
 
 /// The value of each committed record.
@@ -183,20 +137,11 @@ async fn read_all(cluster: &Cluster) -> Outcome<SortedMap<Offset, Bytes>> {
     while from < end {
         let (data, batches) = cluster.fetch(leader, Script::fetch_request(PARTITION, from)).await?;
         require_ok("Fetch", data.error_code)?;
-        from = batches
-            .last()
-            .ok_or("a fetch below the high watermark is empty")?
-            .header()
-            .next_offset();
+        let last = batches.last().ok_or("a fetch below the high watermark is empty")?;
+        from = last.header().next_offset();
         for batch in &batches {
-            let records: Vec<_> = Records::of(batch, 1 << 24)
-                .and_then(Iterator::collect)
-                .map_err(|bad| format!("{bad:?}"))?;
-            values.extend(
-                records
-                    .into_iter()
-                    .map(|record| (record.offset, record.payload.value.unwrap_or_default())),
-            );
+            let records = requests::records_of(batch)?.into_iter();
+            values.extend(records.map(|it| (it.offset, it.payload.value.unwrap_or_default())));
         }
     }
     Ok(values)

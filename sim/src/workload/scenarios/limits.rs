@@ -2,23 +2,17 @@
 //! has room again after a deletion. The limits on producer ids can be raised at runtime, and never
 //! prevent a transaction from ending.
 
-use super::{Cluster, assignment, topic, transaction};
+use super::{Cluster, ONE_IN_SYNC, transaction};
 use crate::plan::limits::{GROUPS_PER_BROKER, PRODUCERS_PER_BROKER, PRODUCERS_PER_PARTITION};
 use crate::workload::canary;
+use crate::workload::script::requests::BROKER;
 use crate::workload::script::{
     ClassicMember, Outcome, batch, produce_request, require, require_ok,
 };
 use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
-use klamm_protocol::wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
-};
-use klamm_protocol::wire::api::create_topics::CreatableTopic;
+use klamm_protocol::id::{ProducerEpoch, ProducerId, Sequence};
 use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::describe_producers::{DescribeProducersRequest, TopicRequest};
-use klamm_protocol::wire::api::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 use klamm_protocol::wire::api::list_groups::ListGroupsRequest;
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -40,7 +34,6 @@ const TRANSACTIONAL_IDS: [&str; 12] = [
 ];
 /// A broker awaits the retry of a rejected batch for longer than this.
 const RETRY_WAIT: Duration = Duration::from_secs(4);
-const BROKER: i8 = 4;
 /// A broker counts its producers once a second.
 const RECOUNT: Duration = Duration::from_millis(1_100);
 
@@ -105,14 +98,8 @@ async fn raised_limits(cluster: &Cluster) -> Outcome {
         E::NOT_ENOUGH_REPLICAS,
     )?;
     set_producer_limits(cluster, Some("10000")).await?;
-    cluster
-        .eventually(async || {
-            require_ok(
-                "a write after the limits were raised",
-                write(cluster, partition, late + 1, 0).await?,
-            )
-        })
-        .await?;
+    let accepted = async || write(cluster, partition, late + 1, 0).await;
+    cluster.await_value("a write after the limits were raised", E::NONE, accepted).await?;
     let second = write(cluster, partition, late, 1).await?;
     if cluster.now().since(since) < RETRY_WAIT {
         require("the batch behind a rejected one", second, E::NOT_ENOUGH_REPLICAS)?;
@@ -124,22 +111,8 @@ async fn raised_limits(cluster: &Cluster) -> Outcome {
 }
 
 async fn set_producer_limits(cluster: &Cluster, value: Option<&str>) -> Outcome {
-    let config = |name: &str| AlterableConfig {
-        name: name.to_owned(),
-        config_operation: value.is_none().into(),
-        value: value.map(str::to_owned),
-    };
-    let configs =
-        ["producer.id.max.per.broker", "producer.id.max.per.partition"].map(config).into();
-    let resources =
-        vec![AlterConfigsResource { resource_type: BROKER, resource_name: String::new(), configs }];
-    let response = cluster
-        .call(cluster.entry, IncrementalAlterConfigsRequest { resources, validate_only: false })
-        .await?;
-    response
-        .responses
-        .iter()
-        .try_for_each(|it| require_ok("IncrementalAlterConfigs", it.error_code))
+    let configs = ["producer.id.max.per.broker", "producer.id.max.per.partition"];
+    cluster.configure(cluster.entry, (BROKER, ""), &configs.map(|key| (key, value))).await
 }
 
 /// Transactions end on a full broker with `total` producers. Their markers evict each other, but
@@ -150,41 +123,15 @@ async fn markers(cluster: &Cluster, total: usize) -> Outcome {
     for id in TRANSACTIONAL_IDS {
         let node = cluster.coordinator(cluster.entry, 1, id).await?;
         let producer = transaction::init(cluster, node, id, Duration::from_secs(60)).await?;
-        let partitions = (0..MARKED_PARTITIONS as i32).map(PartitionIndex).collect();
-        let add = AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: id.to_owned(),
-            v3_and_below_producer_id: producer.producer,
-            v3_and_below_producer_epoch: producer.epoch,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
-                name: MARKED.to_owned(),
-                partitions,
-            }],
-            ..Default::default()
-        };
+        let add = producer.add_request((0..MARKED_PARTITIONS as i32).map(|index| (MARKED, index)));
         // The coordinator may not know the topic yet.
-        let added = async || {
-            let topics = cluster.call(node, add.clone()).await?.results_by_topic_v3_and_below;
-            topics
-                .iter()
-                .flat_map(|it| &it.results_by_partition)
-                .try_for_each(|it| require_ok("AddPartitionsToTxn", it.partition_error_code))
-        };
-        cluster.eventually(added).await?;
-        require_ok("EndTxn at the limit", producer.end(cluster, node, false).await?)?;
+        cluster.eventually(async || cluster.call_ok(node, add.clone()).await).await?;
+        cluster.call_ok(node, producer.end_request(false)).await?;
         let is_ending = async || {
-            transaction::describe(cluster, node, id)
-                .await
-                .map(|it| it.transaction_state == "PrepareAbort")
+            Ok(transaction::describe(cluster, node, id).await?.transaction_state == "PrepareAbort")
         };
-        cluster
-            .eventually(async || {
-                require(
-                    "a transaction at the limit still awaits its markers",
-                    is_ending().await?,
-                    false,
-                )
-            })
-            .await?;
+        let what = "a transaction at the limit still awaits its markers";
+        cluster.await_value(what, false, is_ending).await?;
     }
     // A broker evicts when a fifth of its producers were added beyond its limit.
     if TRANSACTIONAL_IDS.len() * MARKED_PARTITIONS > total / 4 + 2 * MARKED_PARTITIONS {
@@ -201,11 +148,7 @@ async fn markers(cluster: &Cluster, total: usize) -> Outcome {
 
 /// Creates a topic whose only replicas are on the entry broker.
 async fn create(cluster: &Cluster, name: &str, partitions: usize) -> Outcome {
-    let assignments =
-        (0..partitions as i32).map(|index| assignment(index, &[cluster.entry])).collect();
-    cluster
-        .create(CreatableTopic { assignments, ..topic(name, &[("min.insync.replicas", "1")]) })
-        .await?;
+    cluster.create_on(&[cluster.entry], name, partitions as i32, ONE_IN_SYNC).await?;
     for index in 0..partitions as i32 {
         cluster.await_leader((name, index)).await?;
     }
@@ -220,12 +163,8 @@ async fn other_producers(cluster: &Cluster) -> Outcome<usize> {
     });
     let described =
         cluster.call(cluster.entry, DescribeProducersRequest { topics: topics.collect() }).await?;
-    Ok(described
-        .topics
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .map(|it| it.active_producers.len())
-        .sum())
+    let partitions = described.topics.iter().flat_map(|topic| &topic.partitions);
+    Ok(partitions.map(|it| it.active_producers.len()).sum())
 }
 
 /// Adds producers to the `known` ones until one is refused. Returns how many the partition then
@@ -252,13 +191,8 @@ async fn write(
         epoch: ProducerEpoch(0),
         sequence: Sequence(sequence),
     };
-    Ok(cluster
-        .try_produce(
-            cluster.entry,
-            produce_request(partition, 1, &batch(cluster.wall(), 1).finish(identity)),
-        )
-        .await?
-        .error_code)
+    let request = produce_request(partition, 1, &batch(cluster.wall(), 1).finish(identity));
+    cluster.call_for_error(cluster.entry, request).await
 }
 
 async fn groups(cluster: &Cluster) -> Outcome {
@@ -295,7 +229,6 @@ async fn groups(cluster: &Cluster) -> Outcome {
         commit(created.first().ok_or("no group was accepted")?).await?,
     )?;
 
-    let deleted = cluster.call(node, DeleteGroupsRequest { groups_names: created }).await?;
-    deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))?;
+    cluster.call_ok(node, DeleteGroupsRequest { groups_names: created }).await?;
     require_ok("a commit of a new group after a deletion", commit(&refused).await?)
 }

@@ -28,19 +28,22 @@ mod timers;
 mod transaction;
 mod wide_topic;
 
-use super::script::{Outcome, Script, ScriptActor, require_ok};
+use super::script::{Outcome, Script, ScriptActor, requests, require};
 use super::{SharedState, canary};
 use crate::plan::Plan;
 use crate::plan::bounds::Bounds;
 use crate::world::actor::{Actor, ClientId};
 use klamm_metadata::controller::Image;
-use klamm_protocol::id::BrokerId;
+use klamm_protocol::id::{BrokerId, Offset, PartitionIndex};
 use klamm_protocol::time::Instant;
+use klamm_protocol::wire::api::alter_client_quotas::{AlterClientQuotasRequest, EntryData};
 use klamm_protocol::wire::api::create_topics::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+    CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest,
 };
+use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::delete_topics::DeleteTopicsRequest;
-use klamm_protocol::wire::api::elect_leaders::ElectLeadersRequest;
+use klamm_protocol::wire::api::fetch::FetchRequest;
+use std::fmt::Debug;
 use std::ops::Deref;
 use std::pin::Pin;
 use std::time::Duration;
@@ -49,6 +52,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The polling interval while waiting for a change.
 const POLL: Duration = Duration::from_millis(100);
+const ONE_IN_SYNC: &[(&str, &str)] = &[("min.insync.replicas", "1")];
 
 type Run = for<'a> fn(&'a Cluster) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>;
 
@@ -136,28 +140,29 @@ impl Scenario {
         shared: &SharedState,
         Start { image, controller, entry, silent }: Start,
     ) -> Box<dyn Actor> {
-        let plan = plan.clone();
-        let Self(name, run) = self;
-        shared.borrow_mut().scenarios += 1;
-        Box::new(ScriptActor::new(shared, TIMEOUT, move |script| async move {
-            let cluster = Cluster {
-                script,
-                client,
-                bounds: plan.bounds(),
-                plan,
-                image,
-                controller,
-                entry,
-                silent,
-            };
-            let outcome = run(&cluster).await;
-            let shared = &mut *cluster.shared().borrow_mut();
-            if let Err(what) = outcome {
-                shared.violations.push(format!("{}: {what}", name.replace('_', "-")));
-            }
-            shared.scenarios -= 1;
-        }))
+        let (Self(name, run), bounds, plan) = (self, plan.bounds(), plan.clone());
+        counted(name, shared, TIMEOUT, move |script| async move {
+            run(&Cluster { script, client, plan, bounds, image, controller, entry, silent }).await
+        })
     }
+}
+
+/// A client that counts as a running scenario until `main` ends, and reports its error.
+pub(super) fn counted<F: Future<Output = Outcome> + 'static>(
+    name: &'static str,
+    shared: &SharedState,
+    timeout: Duration,
+    main: impl FnOnce(Script) -> F,
+) -> Box<dyn Actor> {
+    shared.borrow_mut().scenarios += 1;
+    Box::new(ScriptActor::new(shared, timeout, |script| {
+        let (shared, main) = (shared.clone(), main(script));
+        async move {
+            let error = main.await.err().map(|what| format!("{}: {what}", name.replace('_', "-")));
+            shared.borrow_mut().violations.extend(error);
+            shared.borrow_mut().scenarios -= 1;
+        }
+    }))
 }
 
 impl Deref for Cluster {
@@ -176,30 +181,40 @@ impl Cluster {
         partitions: i32,
         configs: &[(&str, &str)],
     ) -> Outcome<u32> {
-        let topic = CreatableTopic {
-            num_partitions: partitions,
-            replication_factor: self.plan.replication,
-            ..topic(name, configs)
-        };
-        self.create(topic).await?;
+        self.create(requests::new_topic(name, partitions, self.plan.replication, configs)).await?;
         for index in (1..partitions).rev() {
             self.await_leader((name, index)).await?;
         }
         self.await_leader((name, 0)).await
     }
 
+    /// Creates a topic whose partitions all have their replicas on `brokers`.
+    async fn create_on(
+        &self,
+        brokers: &[u32],
+        name: &str,
+        partitions: i32,
+        configs: &[(&str, &str)],
+    ) -> Outcome {
+        let assignment = |index| CreatableReplicaAssignment {
+            partition_index: PartitionIndex(index),
+            broker_ids: broker_ids(brokers),
+        };
+        let assignments = (0..partitions).map(assignment).collect();
+        self.create(CreatableTopic { assignments, ..requests::new_topic(name, -1, -1, configs) })
+            .await
+    }
+
     async fn create(&self, topic: CreatableTopic) -> Outcome {
-        let response = self
-            .call(
-                self.entry,
-                CreateTopicsRequest {
-                    topics: vec![topic],
-                    timeout_ms: 10_000,
-                    validate_only: false,
-                },
-            )
-            .await?;
-        response.topics.iter().try_for_each(|topic| require_ok("CreateTopics", topic.error_code))
+        let request =
+            CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, validate_only: false };
+        self.call_ok(self.entry, request).await.map(drop)
+    }
+
+    async fn grow_topic(&self, name: &str, partitions: i32) -> Outcome {
+        self.call_ok(self.entry, requests::create_partitions(name, partitions, 10_000))
+            .await
+            .map(drop)
     }
 
     async fn delete_topic(&self, name: &str) -> Outcome {
@@ -208,11 +223,29 @@ impl Cluster {
             timeout_ms: 10_000,
             ..Default::default()
         };
-        self.call(self.entry, request)
-            .await?
-            .responses
-            .iter()
-            .try_for_each(|it| require_ok("DeleteTopics", it.error_code))
+        self.call_ok(self.entry, request).await.map(drop)
+    }
+
+    async fn delete_group(&self, coordinator: u32, group: &str) -> Outcome {
+        let request = DeleteGroupsRequest { groups_names: vec![group.to_owned()] };
+        self.call_ok(coordinator, request).await.map(drop)
+    }
+
+    async fn alter_quotas(&self, entry: EntryData) -> Outcome {
+        let request = AlterClientQuotasRequest { entries: vec![entry], validate_only: false };
+        self.call_ok(self.entry, request).await.map(drop)
+    }
+
+    /// The base offset of the first batch that a fetch returns.
+    async fn first_offset(&self, node: u32, request: FetchRequest) -> Outcome<Option<Offset>> {
+        Ok(self.fetch(node, request).await?.1.first().map(|batch| batch.header().base_offset))
+    }
+
+    /// Waits until the runner has done the restart that `awaits_restart` asks for.
+    async fn await_restart(&self) {
+        while self.shared().borrow().awaits_restart {
+            self.sleep(POLL).await;
+        }
     }
 
     async fn await_leader(&self, partition: (&str, i32)) -> Outcome<u32> {
@@ -232,6 +265,16 @@ impl Cluster {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Requires that `actual` [eventually](Self::eventually) returns `expected`.
+    async fn await_value<T: PartialEq + Debug>(
+        &self,
+        what: &str,
+        expected: T,
+        mut actual: impl AsyncFnMut() -> Outcome<T>,
+    ) -> Outcome {
+        self.eventually(async || require(what, &actual().await?, &expected)).await
     }
 
     /// Requires that an event scheduled by a request at `since` happens after `timeout`, neither
@@ -274,37 +317,14 @@ impl Cluster {
     }
 }
 
-fn topic(name: &str, configs: &[(&str, &str)]) -> CreatableTopic {
-    let config = |(name, value): &(&str, &str)| CreatableTopicConfig {
-        name: (*name).to_owned(),
-        value: Some((*value).to_owned()),
-    };
-    CreatableTopic {
-        name: name.to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        configs: configs.iter().map(config).collect(),
-        ..Default::default()
-    }
-}
-
-fn assignment(index: i32, brokers: &[u32]) -> CreatableReplicaAssignment {
-    let broker_ids = brokers.iter().map(|node| BrokerId(node.cast_signed())).collect();
-    CreatableReplicaAssignment {
-        partition_index: klamm_protocol::id::PartitionIndex(index),
-        broker_ids,
-    }
+fn broker_ids(nodes: &[u32]) -> Vec<BrokerId> {
+    nodes.iter().map(|node| BrokerId(node.cast_signed())).collect()
 }
 
 /// Creates what later scenarios and the canaries need, and elects the preferred leaders, so that no
 /// automatic election interferes.
 async fn set_up(cluster: &Cluster) -> Outcome {
-    cluster
-        .call(
-            cluster.entry,
-            ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 10_000 },
-        )
-        .await?;
+    cluster.call(cluster.entry, requests::elect_preferred(None, 10_000)).await?;
     if cluster.image.topic(canary::TOPIC).is_none() {
         cluster.create_topic(canary::TOPIC, canary::PARTITIONS.cast_signed(), &[]).await?;
     }

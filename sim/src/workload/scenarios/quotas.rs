@@ -2,20 +2,17 @@
 //! throttled connection is served again.
 
 use super::Cluster;
-use crate::workload::script::{Outcome, Script, batch, require, require_ok};
+use crate::workload::script::{Outcome, Script, requests, require};
 use klamm_metadata::security::quota::{CLIENT_ID, CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE};
 use klamm_protocol::id::Offset;
-use klamm_protocol::wire::api::alter_client_quotas::{
-    AlterClientQuotasRequest, EntityData, EntryData, OpData,
-};
-use klamm_protocol::wire::record::Identity;
+use klamm_protocol::wire::api::alter_client_quotas::{EntityData, EntryData, OpData};
 use klamm_protocol::wire::value::Float64;
 use std::time::Duration;
 
 const PARTITION: (&str, i32) = ("scenario-quotas", 0);
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
-    let record = batch(cluster.wall(), 1000).finish(Identity::NONE);
+    let record = cluster.record(1000);
     // One batch is the allowance of two seconds for writes, one of which may be used in advance,
     // and of minutes for reads.
     let rates =
@@ -27,19 +24,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         entity_type: CLIENT_ID.to_owned(),
         entity_name: Some(format!("client-{}", cluster.client.0)),
     }];
-    let altered = cluster
-        .call(
-            cluster.entry,
-            AlterClientQuotasRequest {
-                entries: vec![EntryData { entity, ops }],
-                validate_only: false,
-            },
-        )
-        .await?;
-    altered
-        .entries
-        .iter()
-        .try_for_each(|entry| require_ok("AlterClientQuotas", entry.error_code))?;
+    cluster.alter_quotas(EntryData { entity, ops }).await?;
     // A broker that knows the topic also knows the quotas.
     let leader = cluster.create_topic(PARTITION.0, 1, &[("compression.type", "producer")]).await?;
 
@@ -48,22 +33,14 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let throttled = cluster.fork();
     throttled.produce(leader, PARTITION, -1, &record).await?;
     cluster.took("a write over the quota", since, Duration::from_secs(1), super::TIMEOUT)?;
-    throttled
-        .produce(leader, PARTITION, -1, &batch(cluster.wall(), 1).finish(Identity::NONE))
-        .await?;
+    throttled.produce(leader, PARTITION, -1, &cluster.record(1)).await?;
     for expected in [(true, false), (false, true)] {
         let response =
             cluster.fork().call(leader, Script::fetch_request(PARTITION, Offset::ZERO)).await?;
-        let mut records = response
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .filter_map(|it| it.records.as_ref());
-        require(
-            "a fetch has records, and is throttled",
-            (records.any(|it| !it.is_empty()), response.throttle_time_ms > 0),
-            expected,
-        )?;
+        let is_throttled = response.throttle_time_ms > 0;
+        let has_records = requests::first_fetched(response)
+            .is_ok_and(|data| data.records.is_some_and(|it| !it.is_empty()));
+        require("a fetch has records, and is throttled", (has_records, is_throttled), expected)?;
     }
     cluster.delete_topic(PARTITION.0).await
 }

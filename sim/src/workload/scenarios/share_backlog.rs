@@ -4,11 +4,11 @@
 
 use super::Cluster;
 use crate::plan::ShareReset;
-use crate::workload::script::{Outcome, Script, require_ok};
+use crate::workload::script::{Outcome, Script, requests, require_ok};
 use crate::workload::share::{Consumer, GROUP, TOPICS, dead_letters};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::record::{Payload, Record, Records};
+use klamm_protocol::wire::record::{Payload, Record};
 use std::time::Duration;
 
 /// How long the start offset may stay where it is. Locks of the workload's members expire sooner.
@@ -32,11 +32,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         while start < end {
             let step = async {
                 consumer.poll(false).await?;
-                consumer
-                    .member()
-                    .ok_or("no member")?
-                    .progress(cluster.coordinator(cluster.entry, 0, GROUP).await?)
-                    .await
+                let member = consumer.member().ok_or("no member")?;
+                member.progress(cluster.coordinator(cluster.entry, 0, GROUP).await?).await
             };
             match step.await {
                 Ok((now, _)) if now > start => (start, since) = (now, cluster.now()),
@@ -138,30 +135,16 @@ async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(Record, boo
     let mut from = cluster.list_offset(leader, (topic, 0), -2).await?;
     let mut records = Vec::new();
     loop {
-        let (data, batches) = cluster
-            .fetch(
-                leader,
-                FetchRequest { isolation_level: 1, ..Script::fetch_request((topic, 0), from) },
-            )
-            .await?;
+        let request =
+            FetchRequest { isolation_level: 1, ..Script::fetch_request((topic, 0), from) };
+        let (data, batches) = cluster.fetch(leader, request).await?;
         require_ok("Fetch", data.error_code)?;
         let Some(last) = batches.last() else { return Ok(records) };
-        let mut aborted = data.aborted_transactions.unwrap_or_default();
+        let mut is_visible = requests::visibility(&data);
         for batch in &batches {
-            let header = batch.header();
-            let own = aborted.iter().position(|it| {
-                it.producer_id == header.producer_id && it.first_offset <= header.base_offset
-            });
-            if header.is_control() {
-                aborted.retain(|it| {
-                    it.producer_id != header.producer_id || it.first_offset > header.base_offset
-                });
-            } else {
-                let decoded: Vec<_> = Records::of(batch, 1 << 24)
-                    .and_then(Iterator::collect)
-                    .map_err(|bad| format!("{bad:?}"))?;
-                let is_aborted = header.is_transactional() && own.is_some();
-                let new = decoded.into_iter().filter(|record: &Record| record.offset >= from);
+            let is_aborted = !is_visible(batch);
+            if !batch.header().is_control() {
+                let new = requests::records_of(batch)?.into_iter().filter(|it| it.offset >= from);
                 records.extend(new.map(|record| (record, is_aborted)));
             }
         }

@@ -9,7 +9,6 @@ use klamm_protocol::wire::api::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition,
     AlterShareGroupOffsetsRequestTopic,
 };
-use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::record::{Identity, Payload};
 use std::time::Duration;
 
@@ -107,10 +106,10 @@ async fn recreate(
     member: &mut ShareMember,
     (coordinator, leader): (u32, u32),
 ) -> Outcome {
-    delete(cluster, coordinator).await?;
+    cluster.delete_group(coordinator, GROUP).await?;
     reset(cluster, coordinator, 7).await?;
     expect(cluster, member, (leader, 8), &[(7, 1)]).await?;
-    delete(cluster, coordinator).await?;
+    cluster.delete_group(coordinator, GROUP).await?;
     reset(cluster, coordinator, 2).await?;
     require(
         "an acknowledgement in a deleted group",
@@ -118,14 +117,7 @@ async fn recreate(
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
     )?;
     require("the start offset and the lag", member.progress(coordinator).await?, (2, 6))?;
-    delete(cluster, coordinator).await
-}
-
-async fn delete(cluster: &Cluster, coordinator: u32) -> Outcome {
-    let deleted = cluster
-        .call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] })
-        .await?;
-    deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))
+    cluster.delete_group(coordinator, GROUP).await
 }
 
 /// Requires that the next fetch with any records, of at most `records`, has these.
@@ -150,13 +142,6 @@ async fn reset(cluster: &Cluster, coordinator: u32, start: i64) -> Outcome {
     }];
     let topics =
         vec![AlterShareGroupOffsetsRequestTopic { topic_name: TOPIC.to_owned(), partitions }];
-    let response = cluster
-        .call(coordinator, AlterShareGroupOffsetsRequest { group_id: GROUP.to_owned(), topics })
-        .await?;
-    require_ok("AlterShareGroupOffsets", response.error_code)?;
-    response
-        .responses
-        .iter()
-        .flat_map(|it| &it.partitions)
-        .try_for_each(|it| require_ok("AlterShareGroupOffsets", it.error_code))
+    let request = AlterShareGroupOffsetsRequest { group_id: GROUP.to_owned(), topics };
+    cluster.call_ok(coordinator, request).await.map(drop)
 }

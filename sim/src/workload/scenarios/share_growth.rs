@@ -2,12 +2,7 @@
 //! later.
 
 use super::Cluster;
-use crate::workload::script::{Ack, Outcome, ShareMember, batch, require, require_ok};
-use klamm_protocol::wire::api::create_partitions::{
-    CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
-use klamm_protocol::wire::record::Identity;
+use crate::workload::script::{Ack, Outcome, ShareMember, require_ok};
 
 const TOPIC: &str = "growing-jobs";
 const GROUP: &str = "growing-workers";
@@ -17,43 +12,20 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let topic = (TOPIC, cluster.describe_topic(leader, TOPIC).await?.topic_id);
     let mut member = ShareMember::new(cluster.fork(), GROUP, "a".to_owned(), topic).of_partition(1);
     let coordinator = cluster.coordinator(cluster.entry, 0, GROUP).await?;
-    cluster
-        .eventually(async || {
-            require("the first partition is assigned", member.heartbeat(coordinator).await?, true)
-        })
-        .await?;
+    let is_assigned = async || member.heartbeat(coordinator).await;
+    cluster.await_value("the first partition is assigned", true, is_assigned).await?;
 
-    let topics =
-        vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 2, assignments: None }];
-    let grown = cluster
-        .call(
-            cluster.entry,
-            CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false },
-        )
-        .await?;
-    grown.results.iter().try_for_each(|it| require_ok("CreatePartitions", it.error_code))?;
+    cluster.grow_topic(TOPIC, 2).await?;
     let leader = cluster.await_leader((TOPIC, 1)).await?;
-    cluster
-        .produce(leader, (TOPIC, 1), -1, &batch(cluster.wall(), 8).finish(Identity::NONE))
-        .await?;
+    cluster.produce(leader, (TOPIC, 1), -1, &cluster.record(8)).await?;
 
     let fetch = async || {
         member.heartbeat(coordinator).await?;
-        require(
-            "the deliveries from the new partition",
-            member.fetch(leader, 1, true).await??,
-            vec![(0, 1)],
-        )
+        member.fetch(leader, 1, true).await?
     };
-    cluster.eventually(fetch).await?;
+    cluster.await_value("the deliveries from the new partition", vec![(0, 1)], fetch).await?;
     require_ok("ShareAcknowledge", member.acknowledge(&[(0, Ack::Accept)], true).await?)?;
     member.leave(coordinator).await?;
-    let delete = async || {
-        let deleted = cluster
-            .call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] })
-            .await?;
-        deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))
-    };
-    cluster.eventually(delete).await?;
+    cluster.eventually(async || cluster.delete_group(coordinator, GROUP).await).await?;
     cluster.delete_topic(TOPIC).await
 }

@@ -1,10 +1,8 @@
 //! Large writes wait for a follower that has just stopped responding. They must not delay a write
 //! that needs only their leader.
 
-use super::{Cluster, assignment, topic};
-use crate::workload::script::{Outcome, batch, both, produce_request};
-use klamm_protocol::wire::api::create_topics::CreatableTopic;
-use klamm_protocol::wire::record::Identity;
+use super::{Cluster, ONE_IN_SYNC};
+use crate::workload::script::{Outcome, both, produce_request};
 use std::time::Duration;
 
 const TOPIC: &str = "scenario-silent";
@@ -14,15 +12,12 @@ const BYTES: usize = 110_000;
 /// Creates the topic while the follower still responds.
 pub(super) async fn set_up(cluster: &Cluster) -> Outcome {
     let Some(follower) = cluster.silent else { return Ok(()) };
-    let assignments = vec![assignment(0, &[cluster.entry, follower])];
-    cluster
-        .create(CreatableTopic { assignments, ..topic(TOPIC, &[("min.insync.replicas", "1")]) })
-        .await?;
+    cluster.create_on(&[cluster.entry, follower], TOPIC, 1, ONE_IN_SYNC).await?;
     cluster.await_leader((TOPIC, 0)).await.map(drop)
 }
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
-    let large = batch(cluster.wall(), BYTES).finish(Identity::NONE);
+    let large = cluster.record(BYTES);
     // The `response-time` check verifies their timeouts.
     let waits = async || {
         cluster.fork().try_produce(cluster.entry, produce_request((TOPIC, 0), -1, &large)).await

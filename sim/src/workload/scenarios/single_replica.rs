@@ -1,14 +1,9 @@
 //! A partition with one replica: no response depends on how long the broker's disk takes.
 
-use super::{Cluster, assignment, topic};
-use crate::workload::script::{Outcome, Script, batch, both, produce_request, require, require_ok};
-use klamm_protocol::error::ErrorCode as E;
-use klamm_protocol::id::{Offset, PartitionIndex};
+use super::Cluster;
+use crate::workload::script::{Outcome, Script, batch, both, produce_request, requests, require};
+use klamm_protocol::id::Offset;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::api::create_topics::CreatableTopic;
-use klamm_protocol::wire::api::delete_records::{
-    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
-};
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -19,10 +14,8 @@ const WRITES: [(i16, i64); 5] = [(1, 0), (-1, 30), (1, 10), (0, 10), (1, 20)];
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let node = cluster.entry;
-    let created = cluster.create(CreatableTopic {
-        assignments: vec![assignment(0, &[node])],
-        ..topic(PARTITION.0, &[])
-    });
+    let brokers = [node];
+    let created = cluster.create_on(&brokers, PARTITION.0, 1, &[]);
     let other = cluster.fork();
     both(created, read_at_once(cluster, &other)).await?;
     let wall = cluster.wall().0;
@@ -35,10 +28,7 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         if acks == 0 {
             cluster.send(node, request).await?;
         } else {
-            require_ok(
-                "Produce with a timeout of 0",
-                cluster.try_produce(node, request).await?.error_code,
-            )?;
+            cluster.call_ok(node, request).await?;
         }
         // Acknowledged records are visible to other connections too.
         let reader = if acks == 0 { &**cluster } else { &other };
@@ -49,25 +39,10 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         )?;
     }
     for (start, largest) in [(2, 3), (5, 5), (6, -1)] {
-        let partitions = vec![DeleteRecordsPartition {
-            partition_index: PartitionIndex(0),
-            offset: Offset(start),
-        }];
-        let request = DeleteRecordsRequest {
-            topics: vec![DeleteRecordsTopic { name: PARTITION.0.to_owned(), partitions }],
-            timeout_ms: 0,
-        };
-        let results = cluster
-            .call(node, request)
-            .await?
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
-        require(
-            "DeleteRecords with a timeout of 0",
-            results.map(|it| (it.error_code, it.low_watermark.0)).collect(),
-            vec![(E::NONE, start)],
-        )?;
+        let deleted = cluster.call_ok(node, requests::delete_records(PARTITION, start, 0)).await?;
+        let results = deleted.topics.iter().flat_map(|topic| &topic.partitions);
+        let starts = results.map(|it| it.low_watermark.0).collect();
+        require("DeleteRecords with a timeout of 0", starts, vec![start])?;
         require(
             "the offset of the largest timestamp",
             cluster.list_offset(node, PARTITION, -3).await?,

@@ -4,7 +4,8 @@
 use super::Cluster;
 use crate::plan::CLUSTER;
 use crate::workload::canary;
-use crate::workload::script::{Outcome, ReplicaFetch, require};
+use crate::workload::script::{Outcome, require};
+use crate::world::actor::first_error;
 use klamm_protocol::error::ErrorCode as E;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionId};
 use klamm_protocol::wire::api::allocate_producer_ids::AllocateProducerIdsRequest;
@@ -15,6 +16,8 @@ use klamm_protocol::wire::api::{
 };
 
 const METADATA: &str = "__cluster_metadata";
+/// The first version of Fetch that has the follower's broker epoch.
+const REPLICA_FETCH: i16 = 15;
 
 pub(super) async fn run(cluster: &Cluster) -> Outcome {
     // A single node has no controller listener, and a secured one needs a node's login.
@@ -98,23 +101,11 @@ async fn stale_fetch(
     }];
     let replica_state =
         ReplicaState { replica_id: follower, replica_epoch: epoch_of(cluster, follower) - 1 };
-    let response = cluster
-        .call(
-            broker_id.0.cast_unsigned(),
-            ReplicaFetch(FetchRequest { replica_state, topics, ..Default::default() }),
-        )
-        .await?;
-    let code = response
-        .responses
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .next()
-        .map(|it| it.error_code);
-    require(
-        "a Fetch with an old broker epoch",
-        code.unwrap_or(response.error_code),
-        E::NOT_LEADER_OR_FOLLOWER,
-    )
+    let request = FetchRequest { replica_state, topics, ..Default::default() };
+    let response =
+        cluster.call_with_version(broker_id.0.cast_unsigned(), REPLICA_FETCH, request).await?;
+    let code = first_error(REPLICA_FETCH, &response.into());
+    require("a Fetch with an old broker epoch", code, E::NOT_LEADER_OR_FOLLOWER)
 }
 
 /// Sends `AlterPartition` requests that each differ from a valid one of the leader `broker_id`.
@@ -136,28 +127,20 @@ async fn invalid_isr_changes(cluster: &Cluster, id: PartitionId, broker_id: Brok
         change(&mut data);
         data
     };
+    let leader = member(broker_id, 0);
+    let with_isr = |isr| changed(&|it| it.new_isr_with_epochs = Vec::clone(&isr));
     let mut cases = vec![
         (member(broker_id, 1), shrink.clone(), E::STALE_BROKER_EPOCH),
-        (member(broker_id, 0), changed(&|it| it.leader_epoch.0 -= 1), E::FENCED_LEADER_EPOCH),
-        (member(broker_id, 0), changed(&|it| it.partition_epoch -= 1), E::INVALID_UPDATE_VERSION),
-        (
-            member(broker_id, 0),
-            changed(&|it| it.new_isr_with_epochs.push(member(broker_id, 0))),
-            E::INVALID_REQUEST,
-        ),
+        (leader.clone(), changed(&|it| it.leader_epoch.0 -= 1), E::FENCED_LEADER_EPOCH),
+        (leader.clone(), changed(&|it| it.partition_epoch -= 1), E::INVALID_UPDATE_VERSION),
+        (leader.clone(), with_isr(vec![leader.clone(); 2]), E::INVALID_REQUEST),
     ];
     if let Some(follower) = partition.isr.iter().copied().find(|id| *id != broker_id) {
-        cases.push((member(follower, 0), shrink.clone(), E::INVALID_REQUEST));
-        cases.push((
-            member(broker_id, 0),
-            changed(&|it| it.new_isr_with_epochs = vec![member(follower, 0)]),
-            E::INVALID_REQUEST,
-        ));
-        cases.push((
-            member(broker_id, 0),
-            changed(&|it| it.new_isr_with_epochs.push(member(follower, 1))),
-            E::INELIGIBLE_REPLICA,
-        ));
+        cases.extend([
+            (member(follower, 0), shrink.clone(), E::INVALID_REQUEST),
+            (leader.clone(), with_isr(vec![member(follower, 0)]), E::INVALID_REQUEST),
+            (leader.clone(), with_isr(vec![leader, member(follower, 1)]), E::INELIGIBLE_REPLICA),
+        ]);
     }
     for (sender, data, code) in cases {
         let topics =
@@ -168,62 +151,42 @@ async fn invalid_isr_changes(cluster: &Cluster, id: PartitionId, broker_id: Brok
             topics,
         };
         let response = cluster.call_controller(cluster.controller, request).await?;
-        let of_partition = response
-            .topics
-            .iter()
-            .flat_map(|topic| &topic.partitions)
-            .next()
-            .map(|it| it.error_code);
-        require("an invalid AlterPartition", of_partition.unwrap_or(response.error_code), code)?;
+        require("an invalid AlterPartition", first_error(3, &response.into()), code)?;
     }
     Ok(())
 }
 
 async fn stale_voter(cluster: &Cluster, node: u32, epoch: LeaderEpoch) -> Outcome {
-    let stale = LeaderEpoch(epoch.0 - 1);
     let rival = BrokerId(if node == 1 { 2 } else { 1 });
-    let vote = async |cluster_id: &str, replica_epoch: LeaderEpoch, pre_vote: bool| {
-        let last_offset = Offset(i64::MAX / 2);
+    for (what, cluster_id, replica_epoch, pre_vote, code) in [
+        (
+            "a vote request of another cluster",
+            "another",
+            epoch.0 + 1,
+            false,
+            E::INCONSISTENT_CLUSTER_ID,
+        ),
+        ("a pre-vote while the leader is alive", CLUSTER, epoch.0, true, E::NONE),
+        ("a pre-vote of an earlier epoch", CLUSTER, epoch.0 - 1, true, E::FENCED_LEADER_EPOCH),
+    ] {
         let data = vote::PartitionData {
-            replica_epoch,
+            replica_epoch: LeaderEpoch(replica_epoch),
             replica_id: rival,
-            last_offset_epoch: LeaderEpoch(replica_epoch.0 - i32::from(!pre_vote)),
-            last_offset,
+            last_offset_epoch: LeaderEpoch(replica_epoch - i32::from(!pre_vote)),
+            last_offset: Offset(i64::MAX / 2),
             pre_vote,
             ..Default::default()
         };
         let topics =
             vec![vote::TopicData { topic_name: METADATA.to_owned(), partitions: vec![data] }];
-        let response = cluster
-            .call_controller(
-                node,
-                vote::VoteRequest {
-                    cluster_id: Some(cluster_id.to_owned()),
-                    topics,
-                    ..Default::default()
-                },
-            )
-            .await?;
+        let cluster_id = Some(cluster_id.to_owned());
+        let request = vote::VoteRequest { cluster_id, topics, ..Default::default() };
+        let response = cluster.call_controller(node, request).await?;
         let result = response.topics.iter().flat_map(|topic| &topic.partitions).next();
-        Ok::<(E, bool), String>(
-            result.map_or((response.error_code, false), |it| (it.error_code, it.vote_granted)),
-        )
-    };
-    require(
-        "a vote request of another cluster",
-        vote("another", LeaderEpoch(epoch.0 + 1), false).await?,
-        (E::INCONSISTENT_CLUSTER_ID, false),
-    )?;
-    require(
-        "a pre-vote while the leader is alive",
-        vote(CLUSTER, epoch, true).await?,
-        (E::NONE, false),
-    )?;
-    require(
-        "a pre-vote of an earlier epoch",
-        vote(CLUSTER, stale, true).await?,
-        (E::FENCED_LEADER_EPOCH, false),
-    )?;
+        let actual =
+            result.map_or((response.error_code, false), |it| (it.error_code, it.vote_granted));
+        require(what, actual, (code, false))?;
+    }
     stale_leader(cluster, node, epoch, rival).await
 }
 
@@ -243,17 +206,10 @@ async fn stale_leader(
     }];
     let topics =
         vec![begin_quorum_epoch::TopicData { topic_name: METADATA.to_owned(), partitions }];
-    let response = cluster
-        .call_controller(
-            node,
-            begin_quorum_epoch::BeginQuorumEpochRequest { topics, ..Default::default() },
-        )
-        .await?;
-    let results = response
-        .topics
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .map(|it| (it.error_code, it.leader_epoch));
+    let request = begin_quorum_epoch::BeginQuorumEpochRequest { topics, ..Default::default() };
+    let topics = cluster.call_controller(node, request).await?.topics;
+    let results =
+        topics.iter().flat_map(|it| &it.partitions).map(|it| (it.error_code, it.leader_epoch));
     require("a stale BeginQuorumEpoch", results.collect(), vec![(E::FENCED_LEADER_EPOCH, epoch)])?;
 
     let partitions = vec![end_quorum_epoch::PartitionData {
@@ -262,16 +218,9 @@ async fn stale_leader(
         ..Default::default()
     }];
     let topics = vec![end_quorum_epoch::TopicData { topic_name: METADATA.to_owned(), partitions }];
-    let response = cluster
-        .call_controller(
-            node,
-            end_quorum_epoch::EndQuorumEpochRequest { topics, ..Default::default() },
-        )
-        .await?;
-    let results = response
-        .topics
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .map(|it| (it.error_code, it.leader_epoch));
+    let request = end_quorum_epoch::EndQuorumEpochRequest { topics, ..Default::default() };
+    let topics = cluster.call_controller(node, request).await?.topics;
+    let results =
+        topics.iter().flat_map(|it| &it.partitions).map(|it| (it.error_code, it.leader_epoch));
     require("a stale EndQuorumEpoch", results.collect(), vec![(E::FENCED_LEADER_EPOCH, epoch)])
 }

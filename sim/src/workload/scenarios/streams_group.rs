@@ -2,13 +2,9 @@
 //! those of a static member that restarts, and stops when the source grows.
 
 use super::Cluster;
-use crate::workload::script::{Outcome, require, require_ok};
+use crate::workload::script::{Outcome, require};
 use crate::workload::streams::{StreamsMember, Task};
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::wire::api::create_partitions::{
-    CreatePartitionsRequest, CreatePartitionsTopic,
-};
-use klamm_protocol::wire::api::delete_groups::DeleteGroupsRequest;
 use klamm_protocol::wire::api::streams_group_heartbeat::{Subtopology, TopicInfo, Topology};
 
 const GROUP: &str = "word-count";
@@ -60,31 +56,14 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     members[2].leave(coordinator).await?;
     settle(cluster, coordinator, &mut members[..2], 2).await?;
 
-    let topics =
-        vec![CreatePartitionsTopic { name: SOURCE.to_owned(), count: 3, assignments: None }];
-    let grown = cluster
-        .call(
-            cluster.entry,
-            CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false },
-        )
-        .await?;
-    grown.results.iter().try_for_each(|it| require_ok("CreatePartitions", it.error_code))?;
-    let is_reported = async || {
-        require(
-            "the statuses",
-            members[0].heartbeat(coordinator, true).await?,
-            vec![INCORRECTLY_PARTITIONED_TOPICS],
-        )
-    };
-    cluster.eventually(is_reported).await?;
+    cluster.grow_topic(SOURCE, 3).await?;
+    let statuses = async || members[0].heartbeat(coordinator, true).await;
+    cluster.await_value("the statuses", vec![INCORRECTLY_PARTITIONED_TOPICS], statuses).await?;
 
     for member in &mut members[..2] {
         member.leave(coordinator).await?;
     }
-    let deleted = cluster
-        .call(coordinator, DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] })
-        .await?;
-    deleted.results.iter().try_for_each(|it| require_ok("DeleteGroups", it.error_code))?;
+    cluster.delete_group(coordinator, GROUP).await?;
     for topic in [SOURCE, REPARTITION, CHANGELOG] {
         cluster.delete_topic(topic).await?;
     }
@@ -138,25 +117,19 @@ fn topology(cluster: &Cluster) -> Topology {
             ..Default::default()
         }]
     };
-    let source_topics = vec![SOURCE.to_owned()];
-    let repartition_sink_topics = vec![REPARTITION.to_owned()];
-    let repartition_source_topics = internal(REPARTITION);
-    let state_changelog_topics = internal(CHANGELOG);
-    let subtopologies = vec![
-        Subtopology {
-            subtopology_id: "0".to_owned(),
-            source_topics,
-            repartition_sink_topics,
-            ..Default::default()
-        },
-        Subtopology {
-            subtopology_id: "1".to_owned(),
-            repartition_source_topics,
-            state_changelog_topics,
-            ..Default::default()
-        },
-    ];
-    Topology { epoch: 0, subtopologies }
+    let writing = Subtopology {
+        subtopology_id: "0".to_owned(),
+        source_topics: vec![SOURCE.to_owned()],
+        repartition_sink_topics: vec![REPARTITION.to_owned()],
+        ..Default::default()
+    };
+    let stateful = Subtopology {
+        subtopology_id: "1".to_owned(),
+        repartition_source_topics: internal(REPARTITION),
+        state_changelog_topics: internal(CHANGELOG),
+        ..Default::default()
+    };
+    Topology { epoch: 0, subtopologies: vec![writing, stateful] }
 }
 
 /// Sends heartbeats until the four active tasks are spread evenly, there are `standbys` standby

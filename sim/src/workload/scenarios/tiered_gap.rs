@@ -2,21 +2,16 @@
 //! bucket.
 
 use super::{Cluster, POLL};
-use crate::workload::script::{Outcome, Script, require};
-use bytes::Bytes;
-use klamm_protocol::id::{BrokerId, Offset};
-use klamm_protocol::time::Timestamp;
+use crate::workload::script::requests::{self, NO_EPOCH};
+use crate::workload::script::{Outcome, Script, batch_of, require};
+use klamm_protocol::id::Offset;
 use klamm_protocol::wire::api::fetch::FetchRequest;
-use klamm_protocol::wire::api::list_offsets::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 /// The reference model allows gaps in topics with this suffix.
 const TOPIC: &str = "scenario-tiered-compacted";
-const EARLIEST_LOCAL: Timestamp = Timestamp(-4);
+const EARLIEST_LOCAL: i64 = -4;
 /// The key at each offset, and the first offset from there on that compaction keeps.
 const RECORDS: [(&str, i64); 7] =
     [("a", 0), ("b", 3), ("b", 3), ("b", 3), ("c", 5), ("c", 5), ("d", 6)];
@@ -28,21 +23,12 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         ("cleanup.policy", "compact"),
         ("min.cleanable.dirty.ratio", "0"),
         ("min.compaction.lag.ms", "0"),
+        ("internal.segment.bytes", "2000"),
     ];
-    let leader = cluster
-        .create_topic(TOPIC, 1, &[&cleaning[..], &[("internal.segment.bytes", "2000")]].concat())
-        .await?;
+    let leader = cluster.create_topic(TOPIC, 1, &cleaning).await?;
     // Each record fills a segment, and a block of the smallest cache.
     for (key, _) in RECORDS {
-        let mut batch = BatchBuilder::new(Compression::None, None);
-        batch.push(
-            cluster.wall(),
-            &Payload {
-                key: Some(Bytes::from(key)),
-                value: Some(vec![b'v'; 1_200].into()),
-                headers: Vec::new(),
-            },
-        );
+        let batch = batch_of(cluster.wall(), Some(key.into()), vec![b'v'; 1_200].into());
         cluster.produce(leader, (TOPIC, 0), -1, &batch.finish(Identity::NONE)).await?;
     }
     let reads_all = async || {
@@ -51,13 +37,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
                 max_wait_ms: 1_000,
                 ..Script::fetch_request((TOPIC, 0), Offset(offset))
             };
-            let first = cluster
-                .fetch(leader, request)
-                .await?
-                .1
-                .first()
-                .map(|batch| batch.header().base_offset.0);
-            require(&format!("the first record from offset {offset}"), first, Some(kept))?;
+            let first = cluster.first_offset(leader, request).await?;
+            require(&format!("the first record from offset {offset}"), first, Some(Offset(kept)))?;
         }
         Ok(())
     };
@@ -68,33 +49,16 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         ("local.retention.bytes", "0"),
         ("remote.storage.enable", "true"),
     ] {
-        cluster.configure_topic(cluster.entry, TOPIC, key, value.to_owned()).await?;
+        cluster.configure_topic(cluster.entry, TOPIC, key, value).await?;
     }
-    let end = Offset(RECORDS.len() as i64);
-    within_limit(cluster, &async || {
-        require("the local start", local_start(cluster, leader).await?, Some(end))
-    })
-    .await?;
+    let is_uploaded = async || {
+        let request = requests::list_offsets([(TOPIC.to_owned(), 0)], EARLIEST_LOCAL, NO_EPOCH);
+        let listed = requests::first_listed(cluster.call_with_version(leader, 8, request).await?)?;
+        require("the local start", listed.offset, Offset(RECORDS.len() as i64))
+    };
+    within_limit(cluster, &is_uploaded).await?;
     within_limit(cluster, &reads_all).await?;
     cluster.delete_topic(TOPIC).await
-}
-
-async fn local_start(cluster: &Cluster, leader: u32) -> Outcome<Option<Offset>> {
-    let partitions = vec![ListOffsetsPartition { timestamp: EARLIEST_LOCAL, ..Default::default() }];
-    let topics = vec![ListOffsetsTopic { name: TOPIC.to_owned(), partitions }];
-    let response = cluster
-        .call_with_version(
-            leader,
-            8,
-            ListOffsetsRequest { replica_id: BrokerId(-1), topics, ..Default::default() },
-        )
-        .await?;
-    Ok(response
-        .topics
-        .iter()
-        .flat_map(|topic| &topic.partitions)
-        .map(|partition| partition.offset)
-        .next())
 }
 
 async fn within_limit(cluster: &Cluster, attempt: &impl AsyncFn() -> Outcome) -> Outcome {

@@ -16,15 +16,8 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     let mut times = Vec::new();
     for _ in 0..FETCHES {
         let since = cluster.now();
-        cluster
-            .fetch(
-                leader,
-                FetchRequest {
-                    max_wait_ms: WAIT_MS.into(),
-                    ..Script::fetch_request(PARTITION, Offset::ZERO)
-                },
-            )
-            .await?;
+        let request = Script::fetch_request(PARTITION, Offset::ZERO);
+        cluster.fetch(leader, FetchRequest { max_wait_ms: WAIT_MS.into(), ..request }).await?;
         times.push(cluster.now().since(since));
     }
     times.sort_unstable();

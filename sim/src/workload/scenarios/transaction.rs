@@ -43,16 +43,10 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
     require_ok("a transactional Produce", zombie.produce(cluster, leader, TOPIC).await?)?;
     let is_aborted = async || Ok(describe(cluster, node, ID).await?.transaction_state != "Ongoing");
     cluster.expires("the transaction timeout", since, timeout, is_aborted).await?;
-    require("a commit after the timeout", zombie.end(cluster, node, true).await?.is_none(), false)?;
-    cluster
-        .eventually(async || {
-            require(
-                "a read_committed fetch after an abort",
-                read(cluster, leader).await?,
-                (2, vec![zombie.producer.0]),
-            )
-        })
-        .await?;
+    let late = cluster.call_for_error(node, zombie.end_request(true)).await?;
+    require("a commit after the timeout", late.is_none(), false)?;
+    let (aborted, read) = (vec![zombie.identity.id.0], async || read(cluster, leader).await);
+    cluster.await_value("a read_committed fetch after an abort", (2, aborted), &read).await?;
 
     let mut producer = init(cluster, node, ID, timeout).await?;
     require_ok("AddPartitionsToTxn", producer.add(cluster, node, TOPIC).await?)?;
@@ -69,21 +63,13 @@ pub(super) async fn run(cluster: &Cluster) -> Outcome {
         Err(E::UNSTABLE_OFFSET_COMMIT),
     )?;
     for (commits, code) in [(true, E::NONE), (true, E::NONE), (false, E::INVALID_TXN_STATE)] {
-        require(
-            "EndTxn, its repetition, and its reversal",
-            producer.end(cluster, node, commits).await?,
-            code,
-        )?;
+        let ended = cluster.call_for_error(node, producer.end_request(commits)).await?;
+        require("EndTxn, its repetition, and its reversal", ended, code)?;
     }
+    let committed = async || cluster.committed(of_group, GROUP, TOPIC).await;
+    cluster.await_value("a committed offset", Ok(5), committed).await?;
     cluster
-        .eventually(async || {
-            require("a committed offset", cluster.committed(of_group, GROUP, TOPIC).await?, Ok(5))
-        })
-        .await?;
-    cluster
-        .eventually(async || {
-            require("the last stable offset after a commit", read(cluster, leader).await?.0, 4)
-        })
+        .await_value("the last stable offset after a commit", 4, async || Ok(read().await?.0))
         .await
 }
 
@@ -94,25 +80,19 @@ pub(super) async fn init(
     id: &'static str,
     timeout: Duration,
 ) -> Outcome<Transactor> {
-    cluster
-        .eventually(async || {
-            Transactor::init(cluster, node, id, timeout)
-                .await?
-                .map_err(|code| format!("InitProducerId failed with {code}"))
-        })
-        .await
+    cluster.eventually(async || Transactor::init(cluster, node, id, timeout).await).await
 }
 
 /// Returns the group's coordinator.
 async fn commit_offset(cluster: &Cluster, node: u32, producer: &Transactor) -> Outcome<u32> {
-    let (producer_id, producer_epoch) = (producer.producer, producer.epoch);
+    let (producer_id, producer_epoch) = (producer.identity.id, producer.identity.epoch);
     let add = AddOffsetsToTxnRequest {
         transactional_id: ID.to_owned(),
         producer_id,
         producer_epoch,
         group_id: GROUP.to_owned(),
     };
-    require_ok("AddOffsetsToTxn", cluster.call(node, add).await?.error_code)?;
+    cluster.call_ok(node, add).await?;
     let partitions =
         vec![TxnOffsetCommitRequestPartition { committed_offset: Offset(5), ..Default::default() }];
     let topics = vec![TxnOffsetCommitRequestTopic {
@@ -129,36 +109,22 @@ async fn commit_offset(cluster: &Cluster, node: u32, producer: &Transactor) -> O
         ..Default::default()
     };
     let of_group = cluster.coordinator(cluster.entry, 0, GROUP).await?;
-    let commit = async || -> Outcome<Vec<E>> {
-        let results = cluster
-            .call(of_group, request.clone())
-            .await?
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
-        Ok(results.map(|it| it.error_code).collect())
-    };
-    let mut codes = commit().await?;
+    let mut code = cluster.call_for_error(of_group, request.clone()).await?;
     // A power loss can have left the connection between the two coordinators half-open. Its next
     // use fails, and replaces it.
-    if codes == [E::COORDINATOR_LOAD_IN_PROGRESS] && of_group != node {
-        codes = commit().await?;
+    if code == E::COORDINATOR_LOAD_IN_PROGRESS && of_group != node {
+        code = cluster.call_for_error(of_group, request).await?;
     }
-    require("TxnOffsetCommit", codes, vec![E::NONE]).map(|()| of_group)
+    require_ok("TxnOffsetCommit", code).map(|()| of_group)
 }
 
 /// The last stable offset, and the producers of the aborted transactions.
 async fn read(cluster: &Cluster, leader: u32) -> Outcome<(i64, Vec<i64>)> {
-    let (data, _) = cluster
-        .fetch(
-            leader,
-            FetchRequest { isolation_level: 1, ..Script::fetch_request((TOPIC, 0), Offset(0)) },
-        )
-        .await?;
-    Ok((
-        data.last_stable_offset.0,
-        data.aborted_transactions.iter().flatten().map(|it| it.producer_id.0).collect(),
-    ))
+    let request =
+        FetchRequest { isolation_level: 1, ..Script::fetch_request((TOPIC, 0), Offset(0)) };
+    let (data, _) = cluster.fetch(leader, request).await?;
+    let aborted = data.aborted_transactions.iter().flatten().map(|it| it.producer_id.0);
+    Ok((data.last_stable_offset.0, aborted.collect()))
 }
 
 pub(super) async fn describe(cluster: &Cluster, node: u32, id: &str) -> Outcome<TransactionState> {
@@ -174,9 +140,5 @@ pub(super) async fn producers(
     let topics =
         vec![TopicRequest { name: topic.to_owned(), partition_indexes: vec![PartitionIndex(0)] }];
     let topics = cluster.call(leader, DescribeProducersRequest { topics }).await?.topics;
-    Ok(topics
-        .into_iter()
-        .flat_map(|topic| topic.partitions)
-        .flat_map(|partition| partition.active_producers)
-        .collect())
+    Ok(topics.into_iter().flat_map(|it| it.partitions).flat_map(|it| it.active_producers).collect())
 }

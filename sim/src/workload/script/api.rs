@@ -18,36 +18,6 @@ fn mismatch<T>(api: &str) -> Outcome<T> {
     Err(format!("{api} got a response of another API"))
 }
 
-/// A Fetch of the first version that has the follower's broker epoch.
-pub(crate) struct ReplicaFetch(pub(crate) api::fetch::FetchRequest);
-
-impl Api for ReplicaFetch {
-    type Response = api::fetch::FetchResponse;
-
-    fn encode(self) -> Encoded {
-        (15, self.0.into())
-    }
-
-    fn decode(response: Response) -> Outcome<Self::Response> {
-        <api::fetch::FetchRequest as Api>::decode(response)
-    }
-}
-
-/// An OffsetCommit of the first version that has a member epoch.
-pub(crate) struct MemberCommit(pub(crate) api::offset_commit::OffsetCommitRequest);
-
-impl Api for MemberCommit {
-    type Response = api::offset_commit::OffsetCommitResponse;
-
-    fn encode(self) -> Encoded {
-        (9, self.0.into())
-    }
-
-    fn decode(response: Response) -> Outcome<Self::Response> {
-        <api::offset_commit::OffsetCommitRequest as Api>::decode(response)
-    }
-}
-
 macro_rules! apis {
     ($($api:ident v $version:literal: $module:ident::{$request:ident, $response:ident};)*) => {$(
         impl Api for api::$module::$request {

@@ -1,10 +1,11 @@
 //! Members of groups and transactional producers, as sequences of raw requests.
 
-use super::{Outcome, Script, batch, produce_request, require_ok};
+use super::{Outcome, Script, batch, produce_request, requests, require_ok};
 use bytes::Bytes;
 use klamm_protocol::collections::SharedSort as _;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence, Uuid};
+use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::api::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
 };
@@ -17,6 +18,7 @@ use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
 use klamm_protocol::wire::api::join_group::{
     JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
 };
+use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
@@ -103,20 +105,13 @@ impl ClassicMember {
     }
 
     pub(crate) async fn heartbeat(&self, script: &Script, node: u32) -> Outcome<ErrorCode> {
-        let group_id = self.request.group_id.clone();
-        let member_id = self.id().to_owned();
-        Ok(script
-            .call(
-                node,
-                HeartbeatRequest {
-                    group_id,
-                    generation_id: self.generation,
-                    member_id,
-                    group_instance_id: None,
-                },
-            )
-            .await?
-            .error_code)
+        let request = HeartbeatRequest {
+            group_id: self.request.group_id.clone(),
+            generation_id: self.generation,
+            member_id: self.id().to_owned(),
+            group_instance_id: None,
+        };
+        script.call_for_error(node, request).await
     }
 }
 
@@ -149,15 +144,9 @@ impl ConsumerMember {
             topic_id: topic[0].0,
             partitions: topic.iter().map(|(_, index)| PartitionIndex(*index)).collect(),
         });
-        let response = script
-            .call(
-                node,
-                ConsumerGroupHeartbeatRequest {
-                    topic_partitions: Some(owned.collect()),
-                    ..self.request.clone()
-                },
-            )
-            .await?;
+        let topic_partitions = Some(owned.collect());
+        let request = ConsumerGroupHeartbeatRequest { topic_partitions, ..self.request.clone() };
+        let response = script.call(node, request).await?;
         if !response.error_code.is_none() {
             return Ok(response.error_code);
         }
@@ -176,13 +165,11 @@ impl ConsumerMember {
     }
 }
 
-/// A producer of the original transaction protocol, which writes to partition 0 of one topic.
+/// A producer of the original transaction protocol.
 #[derive(Clone, Debug)]
 pub(crate) struct Transactor {
     pub(crate) id: String,
-    pub(crate) producer: ProducerId,
-    pub(crate) epoch: ProducerEpoch,
-    sequence: i32,
+    pub(crate) identity: Identity,
 }
 
 impl Transactor {
@@ -191,85 +178,76 @@ impl Transactor {
         node: u32,
         id: &str,
         timeout: Duration,
-    ) -> Outcome<Result<Self, ErrorCode>> {
+    ) -> Outcome<Self> {
         let request = InitProducerIdRequest {
             transactional_id: Some(id.to_owned()),
             transaction_timeout_ms: millis(timeout),
             ..Default::default()
         };
-        let response = script.call(node, request).await?;
-        let started = Self {
-            id: id.to_owned(),
-            producer: response.producer_id,
-            epoch: response.producer_epoch,
-            sequence: 0,
-        };
-        Ok(if response.error_code.is_none() { Ok(started) } else { Err(response.error_code) })
+        let response = script.call_ok(node, request).await?;
+        Ok(Self::new(id, (response.producer_id, response.producer_epoch)))
     }
 
-    /// Repeats the request while the previous transaction completes, as clients do. A coordinator
-    /// that is cut off never completes it.
-    pub(crate) async fn add(&self, script: &Script, node: u32, topic: &str) -> Outcome<ErrorCode> {
-        let request = AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: self.id.clone(),
-            v3_and_below_producer_id: self.producer,
-            v3_and_below_producer_epoch: self.epoch,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
-                name: topic.to_owned(),
-                partitions: vec![PartitionIndex(0)],
-            }],
-            ..Default::default()
-        };
-        let deadline = script.now().after(script.timeout);
-        loop {
-            let topics = script.call(node, request.clone()).await?.results_by_topic_v3_and_below;
-            match topics
-                .iter()
-                .flat_map(|topic| &topic.results_by_partition)
-                .next()
-                .map(|result| result.partition_error_code)
-            {
-                Some(ErrorCode::CONCURRENT_TRANSACTIONS) if script.now() < deadline => {
-                    script.sleep(Duration::from_millis(20)).await
-                }
-                code => {
-                    return code
-                        .ok_or_else(|| "the AddPartitionsToTxn response is empty".to_owned());
-                }
-            }
+    pub(crate) fn new(id: &str, (producer, epoch): (ProducerId, ProducerEpoch)) -> Self {
+        Self {
+            id: id.to_owned(),
+            identity: Identity { id: producer, epoch, sequence: Sequence(0) },
         }
     }
 
+    pub(crate) fn add_request<'a>(
+        &self,
+        partitions: impl IntoIterator<Item = (&'a str, i32)>,
+    ) -> AddPartitionsToTxnRequest {
+        let partitions = partitions.into_iter().map(|(name, at)| (name.into(), PartitionIndex(at)));
+        let topic = |(name, partitions)| AddPartitionsToTxnTopic { name, partitions };
+        AddPartitionsToTxnRequest {
+            v3_and_below_transactional_id: self.id.clone(),
+            v3_and_below_producer_id: self.identity.id,
+            v3_and_below_producer_epoch: self.identity.epoch,
+            v3_and_below_topics: requests::by_topic(partitions).map(topic).collect(),
+            ..Default::default()
+        }
+    }
+
+    /// Adds partition 0. Repeats the request while the previous transaction completes, as clients
+    /// do. A coordinator that is cut off never completes it.
+    pub(crate) async fn add(&self, script: &Script, node: u32, topic: &str) -> Outcome<ErrorCode> {
+        let deadline = script.now().after(script.timeout);
+        loop {
+            let code = script.call_for_error(node, self.add_request([(topic, 0)])).await?;
+            if code != ErrorCode::CONCURRENT_TRANSACTIONS || script.now() >= deadline {
+                return Ok(code);
+            }
+            script.sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub(crate) fn produce_request(
+        &self,
+        time: Timestamp,
+        partition: (&str, i32),
+    ) -> ProduceRequest {
+        let batch = batch(time, 8).finish_transactional(self.identity);
+        let transactional_id = Some(self.id.clone());
+        ProduceRequest { transactional_id, ..produce_request(partition, -1, &batch) }
+    }
+
+    /// Writes to partition 0.
     pub(crate) async fn produce(
         &mut self,
         script: &Script,
         leader: u32,
         topic: &str,
     ) -> Outcome<ErrorCode> {
-        let batch = batch(script.wall(), 8).finish_transactional(Identity {
-            id: self.producer,
-            epoch: self.epoch,
-            sequence: Sequence(self.sequence),
-        });
-        let mut request = produce_request((topic, 0), -1, &batch);
-        request.transactional_id = Some(self.id.clone());
+        let request = self.produce_request(script.wall(), (topic, 0));
         let code = script.try_produce(leader, request).await?.error_code;
-        self.sequence += i32::from(code.is_none());
+        self.identity.sequence.0 += i32::from(code.is_none());
         Ok(code)
     }
 
-    pub(crate) async fn end(
-        &self,
-        script: &Script,
-        node: u32,
-        committed: bool,
-    ) -> Outcome<ErrorCode> {
-        let request = EndTxnRequest {
-            transactional_id: self.id.clone(),
-            producer_id: self.producer,
-            producer_epoch: self.epoch,
-            committed,
-        };
-        Ok(script.call(node, request).await?.error_code)
+    pub(crate) fn end_request(&self, committed: bool) -> EndTxnRequest {
+        let Identity { id: producer_id, epoch: producer_epoch, .. } = self.identity;
+        EndTxnRequest { transactional_id: self.id.clone(), producer_id, producer_epoch, committed }
     }
 }

@@ -9,18 +9,19 @@ mod share_member;
 mod steps;
 mod transport;
 
-pub(crate) use api::{Api, MemberCommit, ReplicaFetch};
+pub(crate) use api::Api;
 pub(crate) use client::{Client, should_try_next_node};
 pub(crate) use members::{ClassicMember, ConsumerMember, Transactor};
 pub(crate) use share_member::{Ack, Delivery, ShareMember};
-pub(crate) use steps::{batch, commit_request, produce_request, require, require_ok};
+pub(crate) use steps::{batch, batch_of, commit_request, produce_request, require, require_ok};
 pub(crate) use transport::ScriptTransport;
 
 use super::SharedState;
-use crate::world::actor::{Actor, FromClient, ToClient};
+use crate::world::actor::{Actor, FromClient, ToClient, first_error};
 use klamm_protocol::Response;
 use klamm_protocol::address::Address;
 use klamm_protocol::collections::SortedMap;
+use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{CallId, ConnId};
 use klamm_protocol::time::{Instant, Now, Timestamp};
 use std::cell::RefCell;
@@ -134,6 +135,20 @@ impl Script {
     /// Sends a request to a broker, and waits for the response.
     pub(crate) async fn call<A: Api>(&self, node: u32, request: A) -> Outcome<A::Response> {
         A::decode(self.exchange((node, PORTS[0]), request.encode()).await?)
+    }
+
+    /// Like `call`, but fails on an error code anywhere in the response.
+    pub(crate) async fn call_ok<A: Api>(&self, node: u32, request: A) -> Outcome<A::Response> {
+        let (version, request) = request.encode();
+        let response = self.exchange((node, PORTS[0]), (version, request)).await?;
+        require_ok(response.api().name(), first_error(version, &response))?;
+        A::decode(response)
+    }
+
+    /// Like `call`, but returns only the first error code of the response.
+    pub(crate) async fn call_for_error(&self, node: u32, request: impl Api) -> Outcome<ErrorCode> {
+        let (version, request) = request.encode();
+        Ok(first_error(version, &self.exchange((node, PORTS[0]), (version, request)).await?))
     }
 
     /// The same with another version of the request.
@@ -305,31 +320,10 @@ impl Actor for ScriptActor {
     }
 }
 
-/// Runs two futures of a script concurrently. Every event polls the whole script, so no waker is
-/// involved.
+/// Runs two futures of a script concurrently, until one fails. They are polled in a fixed order.
 pub(crate) async fn both<A, B>(
     one: impl Future<Output = Outcome<A>>,
     other: impl Future<Output = Outcome<B>>,
 ) -> Outcome<(A, B)> {
-    let mut one = Box::pin(one);
-    let mut other = Box::pin(other);
-    let mut results = (None, None);
-    poll_fn(|cx| {
-        if results.0.is_none()
-            && let Poll::Ready(result) = one.as_mut().poll(cx)
-        {
-            results.0 = Some(result?);
-        }
-        if results.1.is_none()
-            && let Poll::Ready(result) = other.as_mut().poll(cx)
-        {
-            results.1 = Some(result?);
-        }
-        if results.0.is_some() && results.1.is_some() {
-            Poll::Ready(Ok(results.0.take().zip(results.1.take()).expect("both are done")))
-        } else {
-            Poll::Pending
-        }
-    })
-    .await
+    tokio::try_join!(biased; Box::pin(one), Box::pin(other))
 }

@@ -2,14 +2,25 @@
 
 use super::Outcome;
 use bytes::Bytes;
-use klamm_protocol::id::{BrokerId, LeaderEpoch, PartitionIndex};
+use klamm_protocol::collections::SortedSet;
+use klamm_protocol::id::{BrokerId, LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
+use klamm_protocol::wire::api::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
+use klamm_protocol::wire::api::create_partitions::{
+    CreatePartitionsRequest, CreatePartitionsTopic,
+};
 use klamm_protocol::wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
+};
+use klamm_protocol::wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
 use klamm_protocol::wire::api::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource,
 };
+use klamm_protocol::wire::api::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchResponse, FetchTopic, PartitionData};
 use klamm_protocol::wire::api::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
@@ -20,6 +31,9 @@ use klamm_protocol::wire::api::list_offsets::{
 };
 use klamm_protocol::wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use klamm_protocol::wire::api::produce::{PartitionProduceResponse, ProduceResponse};
+use klamm_protocol::wire::batch::Batch;
+use klamm_protocol::wire::record::{Record, Records};
+use klamm_protocol::wire::records::marker::Marker;
 
 /// The resource types in requests about configs. A broker without a name stands for all brokers.
 pub(crate) const TOPIC: i8 = 2;
@@ -83,23 +97,70 @@ pub(crate) fn new_topic(
     name: &str,
     num_partitions: i32,
     replication_factor: i16,
-    configs: &[(&str, String)],
+    configs: &[(&str, impl AsRef<str>)],
 ) -> CreatableTopic {
-    let config = |(name, value): &(&str, String)| CreatableTopicConfig {
+    let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
         name: (*name).to_owned(),
-        value: Some(value.clone()),
-    };
+        value: Some(value.as_ref().to_owned()),
+    });
     CreatableTopic {
         name: name.to_owned(),
         num_partitions,
         replication_factor,
         assignments: Vec::new(),
-        configs: configs.iter().map(config).collect(),
+        configs: configs.collect(),
     }
+}
+
+/// A topic without configs.
+pub(crate) fn plain_topic(name: &str, partitions: i32, replicas: i16) -> CreatableTopic {
+    new_topic(name, partitions, replicas, &[("", ""); 0])
 }
 
 pub(crate) fn create_topics(topics: Vec<CreatableTopic>) -> CreateTopicsRequest {
     CreateTopicsRequest { topics, timeout_ms: 5_000, validate_only: false }
+}
+
+pub(crate) fn create_partitions(
+    topic: &str,
+    count: i32,
+    timeout_ms: i32,
+) -> CreatePartitionsRequest {
+    let topics = vec![CreatePartitionsTopic { name: topic.to_owned(), count, assignments: None }];
+    CreatePartitionsRequest { topics, timeout_ms, validate_only: false }
+}
+
+pub(crate) fn delete_records(
+    (topic, index): (&str, i32),
+    offset: i64,
+    timeout_ms: i32,
+) -> DeleteRecordsRequest {
+    let (partition_index, offset) = (PartitionIndex(index), Offset(offset));
+    let partitions = vec![DeleteRecordsPartition { partition_index, offset }];
+    let topics = vec![DeleteRecordsTopic { name: topic.to_owned(), partitions }];
+    DeleteRecordsRequest { topics, timeout_ms }
+}
+
+/// Without `replicas`, it cancels the partition's reassignment.
+pub(crate) fn reassign(
+    (topic, index): (&str, i32),
+    replicas: Option<Vec<BrokerId>>,
+    timeout_ms: i32,
+) -> AlterPartitionReassignmentsRequest {
+    let partition = ReassignablePartition { partition_index: PartitionIndex(index), replicas };
+    let topics = vec![ReassignableTopic { name: topic.to_owned(), partitions: vec![partition] }];
+    AlterPartitionReassignmentsRequest { timeout_ms, topics, ..Default::default() }
+}
+
+/// Without a `partition`, it applies to all.
+pub(crate) fn elect_preferred(
+    partition: Option<(&str, i32)>,
+    timeout_ms: i32,
+) -> ElectLeadersRequest {
+    let topic_partitions = partition.map(|(topic, index)| {
+        vec![TopicPartitions { topic: topic.to_owned(), partitions: vec![PartitionIndex(index)] }]
+    });
+    ElectLeadersRequest { election_type: 0, topic_partitions, timeout_ms }
 }
 
 /// Without a `key`, it requests all configs of the resource.
@@ -151,6 +212,28 @@ pub(crate) fn first_fetched(response: FetchResponse) -> Outcome<PartitionData> {
     first("Fetch", response.responses.into_iter().flat_map(|topic| topic.partitions))
 }
 
+pub(crate) fn records_of(batch: &Batch) -> Outcome<Vec<Record>> {
+    let records = Records::of(batch, 16 << 20).and_then(Iterator::collect);
+    records.map_err(|bad| format!("cannot decode a record [{bad}]"))
+}
+
 pub(crate) fn fetched_bytes(data: &PartitionData) -> Bytes {
     data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default()
+}
+
+/// For the batches of a response in order, whether Kafka's `read_committed` consumer returns their
+/// records.
+pub(crate) fn visibility(data: &PartitionData) -> impl FnMut(&Batch) -> bool + use<> {
+    let mut listed = data.aborted_transactions.clone().unwrap_or_default();
+    let mut aborted = SortedSet::new();
+    move |batch| {
+        let header = batch.header();
+        let begun = listed.extract_if(.., |it| it.first_offset <= header.last_offset());
+        aborted.extend(begun.map(|it| it.producer_id));
+        if Marker::of(batch).is_some_and(|marker| !marker.is_commit) {
+            aborted.remove(&header.producer_id);
+        }
+        !(header.is_control()
+            || (header.is_transactional() && aborted.contains(&header.producer_id)))
+    }
 }

@@ -1,6 +1,6 @@
 //! A member of a share group that reads one partition, by default the first of its topic.
 
-use super::{Outcome, Script, require_ok};
+use super::{Outcome, Script, requests, require_ok};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{Offset, PartitionIndex, Uuid};
 use klamm_protocol::wire::api::describe_share_group_offsets::{
@@ -71,8 +71,7 @@ impl ShareMember {
             rack_id: None,
             subscribed_topic_names: Some(vec![self.topic.to_owned()]),
         };
-        let response = self.script.call(coordinator, request).await?;
-        require_ok("ShareGroupHeartbeat", response.error_code)?;
+        let response = self.script.call_ok(coordinator, request).await?;
         self.member_epoch = response.member_epoch;
         Ok(response.assignment.is_some_and(|it| !it.topic_partitions.is_empty()))
     }
@@ -114,12 +113,8 @@ impl ShareMember {
         };
         let response = self.script.call(node, request).await?;
         self.session = response.error_code.is_none().then_some((node, epoch + 1));
-        let data = response
-            .responses
-            .into_iter()
-            .flat_map(|topic| topic.partitions)
-            .next()
-            .unwrap_or_default();
+        let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+        let data = partitions.next().unwrap_or_default();
         Ok(require_ok("ShareFetch", response.error_code)
             .and(require_ok("ShareFetch", data.error_code))
             .map(|()| self.deliveries(&data)))
@@ -132,10 +127,8 @@ impl ShareMember {
                 (it.first_offset.0..=it.last_offset.0).map(|offset| (offset, it.delivery_count))
             })
             .collect();
-        let batches = Batch::readable(
-            &data.records.as_ref().and_then(|records| records.bytes()).unwrap_or_default(),
-        )
-        .0;
+        let (batches, _) =
+            Batch::readable(&data.records.as_ref().and_then(|it| it.bytes()).unwrap_or_default());
         let sent = batches
             .first()
             .zip(batches.last())
@@ -182,11 +175,8 @@ impl ShareMember {
             return Ok(response.error_code);
         }
         self.session = (!closes).then_some((node, epoch + 1));
-        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        partitions
-            .next()
-            .map(|it| it.error_code)
-            .ok_or_else(|| "the ShareAcknowledge response is empty".to_owned())
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        Ok(requests::first("ShareAcknowledge", partitions)?.error_code)
     }
 
     /// The start offset and the lag.
@@ -195,13 +185,8 @@ impl ShareMember {
             group_id: self.group.to_owned(),
             topics: None,
         }];
-        let group = self
-            .script
-            .call(coordinator, DescribeShareGroupOffsetsRequest { groups, ..Default::default() })
-            .await?
-            .groups
-            .pop()
-            .unwrap_or_default();
+        let request = DescribeShareGroupOffsetsRequest { groups, ..Default::default() };
+        let group = self.script.call(coordinator, request).await?.groups.pop().unwrap_or_default();
         require_ok("DescribeShareGroupOffsets", group.error_code)?;
         let mut partitions = group
             .topics

@@ -1,7 +1,7 @@
 //! Single requests that several scripts need. Each names one partition, and fails on an error code
 //! unless it returns it.
 
-use super::requests::{self, BROKER, GROUP, NO_EPOCH, TOPIC, first};
+use super::requests::{self, GROUP, NO_EPOCH, TOPIC, first};
 use super::{Outcome, Script};
 use bytes::Bytes;
 use klamm_protocol::error::ErrorCode;
@@ -19,7 +19,7 @@ use klamm_protocol::wire::api::produce::{
 };
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Payload};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use std::fmt::Debug;
 
 /// A topic's name and a partition index.
@@ -39,15 +39,13 @@ pub(crate) fn require_ok(what: &str, code: ErrorCode) -> Outcome {
 
 /// One record with the key `k` and a value of `bytes`.
 pub(crate) fn batch(time: Timestamp, bytes: usize) -> BatchBuilder {
+    batch_of(time, Some("k".into()), vec![b'v'; bytes].into())
+}
+
+/// One uncompressed record.
+pub(crate) fn batch_of(time: Timestamp, key: Option<Bytes>, value: Bytes) -> BatchBuilder {
     let mut builder = BatchBuilder::new(Compression::None, None);
-    builder.push(
-        time,
-        &Payload {
-            key: Some(Bytes::from_static(b"k")),
-            value: Some(vec![b'v'; bytes].into()),
-            headers: Vec::new(),
-        },
-    );
+    builder.push(time, &Payload { key, value: Some(value), headers: Vec::new() });
     builder
 }
 
@@ -66,6 +64,11 @@ pub(crate) fn produce_request(
 }
 
 impl Script {
+    /// A [`batch`] of the current time, without a producer id.
+    pub(crate) fn record(&self, bytes: usize) -> Batch {
+        batch(self.wall(), bytes).finish(Identity::NONE)
+    }
+
     pub(crate) async fn describe_topic(
         &self,
         node: u32,
@@ -92,13 +95,9 @@ impl Script {
 
     /// `key_type` is 0 for a group and 1 for a transactional id.
     pub(crate) async fn coordinator(&self, node: u32, key_type: i8, key: &str) -> Outcome<u32> {
-        let found = self
-            .call(
-                node,
-                FindCoordinatorRequest { key: key.to_owned(), key_type, ..Default::default() },
-            )
-            .await?;
-        require_ok("FindCoordinator", found.error_code).map(|()| found.node_id.0.cast_unsigned())
+        let request =
+            FindCoordinatorRequest { key: key.to_owned(), key_type, ..Default::default() };
+        Ok(self.call_ok(node, request).await?.node_id.0.cast_unsigned())
     }
 
     pub(crate) async fn try_produce(
@@ -174,12 +173,7 @@ impl Script {
         topic: &str,
         offset: i64,
     ) -> Outcome<ErrorCode> {
-        let request = commit_request(group, member, topic, offset);
-        Ok(first(
-            "OffsetCommit",
-            self.call(node, request).await?.topics.into_iter().flat_map(|topic| topic.partitions),
-        )?
-        .error_code)
+        self.call_for_error(node, commit_request(group, member, topic, offset)).await
     }
 
     /// The stable committed offset of partition 0, or the error.
@@ -235,35 +229,20 @@ impl Script {
         node: u32,
         topic: &str,
         key: &str,
-        value: String,
+        value: &str,
     ) -> Outcome {
-        self.configure(node, (TOPIC, topic), &[(key, Some(&value))]).await
+        self.configure(node, (TOPIC, topic), &[(key, Some(value))]).await
     }
 
-    /// Sets a default for all brokers.
-    pub(crate) async fn configure_cluster(&self, node: u32, key: &str, value: String) -> Outcome {
-        self.configure(node, (BROKER, ""), &[(key, Some(&value))]).await
-    }
-
-    /// Sets or deletes a config of one broker.
-    pub(crate) async fn configure_broker(
-        &self,
-        node: u32,
-        key: &str,
-        value: Option<&str>,
-    ) -> Outcome {
-        self.configure(node, (BROKER, &node.to_string()), &[(key, value)]).await
-    }
-
-    async fn configure(
+    /// Sets configs of a resource, and deletes those without a value.
+    pub(crate) async fn configure(
         &self,
         node: u32,
         resource: (i8, &str),
         configs: &[(&str, Option<&str>)],
     ) -> Outcome {
         let request = requests::alter_configs(vec![requests::config_changes(resource, configs)]);
-        let result = first("IncrementalAlterConfigs", self.call(node, request).await?.responses)?;
-        require_ok("IncrementalAlterConfigs", result.error_code)
+        self.call_ok(node, request).await.map(drop)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::plan::Plan;
 use crate::plan::security::{BATCH_BYTES, FIRST_CONTROLLER_USER, SecurityKnobs, TOPICS, user_of};
 use crate::random::Random as _;
 use crate::workload::script::requests::{self, TOPIC};
-use crate::workload::script::{Api, Client, Outcome, produce_request};
+use crate::workload::script::{Api, Client, Outcome, batch_of, produce_request};
 use crate::workload::{pick, sessions};
 use klamm_metadata::security::Secret;
 use klamm_metadata::security::sasl::{self, Login, Mechanism};
@@ -20,8 +20,7 @@ use klamm_protocol::wire::api::create_topics::CreateTopicsRequest;
 use klamm_protocol::wire::api::produce::ProduceRequest;
 use klamm_protocol::wire::api::sasl_authenticate::SaslAuthenticateRequest;
 use klamm_protocol::wire::api::sasl_handshake::SaslHandshakeRequest;
-use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const MECHANISM: Mechanism = Mechanism::Scram(Scram::Sha256);
@@ -147,7 +146,7 @@ impl User {
     }
 
     async fn create(&mut self, topic: &str) -> Outcome {
-        let topics = vec![requests::new_topic(topic, 1, 1, &[])];
+        let topics = vec![requests::plain_topic(topic, 1, 1)];
         let request = CreateTopicsRequest { topics, timeout_ms: 3_000, validate_only: true };
         if self.call(7, request).await?.topics.iter().any(|topic| topic.error_code.is_none()) {
             self.violation("a topic could be created without the permission");
@@ -165,10 +164,7 @@ impl User {
 
     /// Returns the throttle time in ms.
     async fn produce(&mut self, topic: &str) -> Outcome<i32> {
-        let payload = Payload { key: None, value: Some("secret".into()), headers: Vec::new() };
-        let mut batch = BatchBuilder::new(Compression::None, None);
-        batch.push(self.client.wall(), &payload);
-        let batch = batch.finish(Identity::NONE);
+        let batch = batch_of(self.client.wall(), None, "secret".into()).finish(Identity::NONE);
         assert_eq!(batch.header().bytes as usize, BATCH_BYTES);
         let request =
             ProduceRequest { timeout_ms: 3_000, ..produce_request((topic, 0), 1, &batch) };

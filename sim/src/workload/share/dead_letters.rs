@@ -37,7 +37,7 @@ pub(super) async fn operate(script: Script, plan: Plan) {
                 return;
             }
             let node = brokers[rng.random_range(0..brokers.len())];
-            drop(script.configure_topic(node, TOPIC, key, value.to_owned()).await);
+            drop(script.configure_topic(node, TOPIC, key, value).await);
         }
     }
 }
@@ -45,7 +45,7 @@ pub(super) async fn operate(script: Script, plan: Plan) {
 /// Corrects all mistakes.
 pub(crate) async fn repair(script: &Script, node: u32) -> Outcome {
     for (key, _, right) in MISTAKES {
-        script.configure_topic(node, TOPIC, key, right.to_owned()).await?;
+        script.configure_topic(node, TOPIC, key, right).await?;
     }
     Ok(())
 }

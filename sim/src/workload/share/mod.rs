@@ -35,14 +35,9 @@ pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, Boxed
         return Vec::new();
     }
     let client = |id: u32| -> (ClientId, BoxedActor) {
-        let plan = plan.clone();
         let topic = TOPICS[id as usize % TOPICS.len()];
-        (
-            ClientId(id),
-            Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| {
-                run(script, plan, id, topic)
-            })),
-        )
+        let main = |script| run(script, plan.clone(), id, topic);
+        (ClientId(id), Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, main)))
     };
     let mut all: Vec<_> = (FIRST_CLIENT..FIRST_CLIENT + 4).map(client).collect();
     if plan.dead_letters().is_some_and(|knobs| knobs.has_mistakes) {

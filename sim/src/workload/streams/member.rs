@@ -1,7 +1,7 @@
 //! A member of a streams group that sends raw requests, and reports its tasks to the ledger.
 
 use super::ledger::Claim;
-use crate::workload::script::{MemberCommit, Outcome, Script, commit_request, require_ok};
+use crate::workload::script::{Outcome, Script, commit_request, requests, require_ok};
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
@@ -15,6 +15,8 @@ use std::time::Duration;
 /// s, on a clock that may be fast.
 const LEASE: Duration = Duration::from_secs(40);
 
+/// The first version of OffsetCommit that has a member epoch.
+const COMMIT_VERSION: i16 = 9;
 const LEAVE: i32 = -1;
 const STATIC_LEAVE: i32 = -2;
 /// After these errors, the member's id is of no further use.
@@ -221,16 +223,8 @@ impl StreamsMember {
         epoch: i32,
     ) -> Outcome<ErrorCode> {
         let request = commit_request(self.group, (&self.id(), epoch.max(0)), topic, epoch.into());
-        let mut partitions = self
-            .script
-            .call(coordinator, MemberCommit(request))
-            .await?
-            .topics
-            .into_iter()
-            .flat_map(|topic| topic.partitions);
-        partitions
-            .next()
-            .map(|it| it.error_code)
-            .ok_or_else(|| "the OffsetCommit response is empty".to_owned())
+        let response = self.script.call_with_version(coordinator, COMMIT_VERSION, request).await?;
+        let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
+        Ok(requests::first("OffsetCommit", partitions)?.error_code)
     }
 }

@@ -31,13 +31,8 @@ pub(crate) fn clients(plan: &Plan, shared: &SharedState) -> Vec<(ClientId, Boxed
         return Vec::new();
     }
     let client = |(id, thread): (u32, Thread)| -> (ClientId, BoxedActor) {
-        let plan = plan.clone();
-        (
-            ClientId(id),
-            Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, move |script| {
-                run(script, plan, id, thread)
-            })),
-        )
+        let main = |script| run(script, plan.clone(), id, thread);
+        (ClientId(id), Box::new(ScriptActor::new(shared, REQUEST_TIMEOUT, main)))
     };
     let count = THREADS.len() - usize::from(!plan.has_static_streams_members);
     (FIRST_CLIENT..).zip(THREADS).take(count).map(client).collect()

@@ -29,8 +29,6 @@ pub(super) fn client(context: Context, plan: &Plan) -> Box<dyn Actor> {
 /// It writes no record, which would hold back the other clients' `read_committed` consumers.
 async fn begin(script: &Script, source: u32, id: &str) -> Outcome {
     let coordinator = script.coordinator(source, 1, id).await?;
-    let producer = Transactor::init(script, coordinator, id, TIMEOUT)
-        .await?
-        .map_err(|code| code.to_string())?;
+    let producer = Transactor::init(script, coordinator, id, TIMEOUT).await?;
     producer.add(script, coordinator, INPUT).await.map(drop)
 }

@@ -9,20 +9,13 @@ use crate::plan::PARTITIONS;
 use crate::plan::transactions::{INPUT, KEYED};
 use crate::plan::{Fault, Plan};
 use crate::random::Random as _;
-use crate::workload::script::{
-    Api, Outcome, Script, ScriptActor, batch, both, produce_request, require_ok,
-};
+use crate::workload::script::{Outcome, Script, ScriptActor, Transactor, both, require_ok};
 use crate::world::actor::Actor;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::id::{ProducerEpoch, ProducerId};
 use klamm_protocol::rng::{self, Rng};
 use klamm_protocol::time::Instant;
-use klamm_protocol::wire::api::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
-};
-use klamm_protocol::wire::api::end_txn::EndTxnRequest;
 use klamm_protocol::wire::api::init_producer_id::InitProducerIdRequest;
-use klamm_protocol::wire::record::Identity;
 use std::time::Duration;
 
 const ID: &str = "aborter";
@@ -89,10 +82,10 @@ impl Aborter {
             self.bump(coordinator).await?;
         }
         let (partition, leader) = self.choose_partition(source, coordinator).await?;
-        let (id, epoch) = self.producer;
+        let producer = Transactor::new(ID, self.producer);
         let since = self.script.now();
         self.is_epoch_unused = false;
-        self.script.call(coordinator, self.add_request(partition)).await?;
+        self.script.call(coordinator, producer.add_request([partition])).await?;
         let mut head_start = self.script.now().since(since).mul_f64(self.rng.random());
         let is_delayed = self.until_next_delay() <= LEAD;
         if is_delayed {
@@ -100,26 +93,14 @@ impl Aborter {
             // A delayed message is overtaken only if the abort has let it be sent.
             head_start = 4 * head_start + LEAD / 8;
         }
-        let batch = batch(self.script.wall(), 8).finish_transactional(Identity {
-            id,
-            epoch,
-            sequence: Sequence(0),
-        });
-        let mut request = produce_request(partition, -1, &batch);
-        request.transactional_id = Some(ID.to_owned());
+        let request = producer.produce_request(self.script.wall(), partition);
         let abort = async {
             self.script.sleep(head_start).await;
             // A bump alone would fence a late batch.
             if self.rng.random_ratio(1, if is_delayed { 4 } else { 2 }) {
                 return self.bump(coordinator).await;
             }
-            let end = EndTxnRequest {
-                transactional_id: ID.to_owned(),
-                producer_id: id,
-                producer_epoch: epoch,
-                committed: false,
-            };
-            require_ok("EndTxn", self.script.call(coordinator, end).await?.error_code)
+            self.script.call_ok(coordinator, producer.end_request(false)).await.map(drop)
         };
         // A failure of one request must not cancel the other.
         both(async { Ok(batches.call(leader, request).await) }, async { Ok(abort.await) }).await?.1
@@ -143,19 +124,6 @@ impl Aborter {
             if leader != coordinator || attempts == 0 {
                 return Ok((partition, leader));
             }
-        }
-    }
-
-    fn add_request(&self, (topic, index): (&str, i32)) -> impl Api {
-        AddPartitionsToTxnRequest {
-            v3_and_below_transactional_id: ID.to_owned(),
-            v3_and_below_producer_id: self.producer.0,
-            v3_and_below_producer_epoch: self.producer.1,
-            v3_and_below_topics: vec![AddPartitionsToTxnTopic {
-                name: topic.to_owned(),
-                partitions: vec![PartitionIndex(index)],
-            }],
-            ..Default::default()
         }
     }
 

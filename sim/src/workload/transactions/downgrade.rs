@@ -24,11 +24,7 @@ pub(super) fn client(context: Context, plan: &Plan) -> Box<dyn Actor> {
     let request = UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() };
     let main = move |script: Script| async move {
         for broker in brokers.into_iter().cycle().take_while(|_| !context.is_draining()) {
-            if script
-                .call(broker, request.clone())
-                .await
-                .is_ok_and(|response| response.error_code.is_none())
-            {
+            if script.call(broker, request.clone()).await.is_ok_and(|it| it.error_code.is_none()) {
                 return;
             }
             script.sleep(RETRY).await;
