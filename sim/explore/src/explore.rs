@@ -4,7 +4,9 @@
 //! replayed. Consecutive states share most of their paths.
 
 use super::canon::Digests;
+use klamm_metadata::invariant::Verdict;
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::RwLock;
 use std::sync::mpsc;
 
@@ -42,6 +44,22 @@ pub enum Transition<S> {
     OutOfBounds,
     /// An invariant violation.
     Violation(String),
+}
+
+impl<S> Transition<S> {
+    /// Takes a step from `state`. Its error or its panic is a violation.
+    pub(crate) fn of(
+        mut state: S,
+        step: impl FnOnce(&mut S) -> Verdict,
+        is_in_bounds: impl FnOnce(&S) -> bool,
+    ) -> Self {
+        match catch_unwind(AssertUnwindSafe(|| step(&mut state))) {
+            Ok(Ok(())) if is_in_bounds(&state) => Self::To(state),
+            Ok(Ok(())) => Self::OutOfBounds,
+            Ok(Err(what)) => Self::Violation(what),
+            Err(panic) => Self::Violation(super::panic_message(&*panic)),
+        }
+    }
 }
 
 /// Limits that stop the exploration early.
@@ -220,13 +238,8 @@ fn levels<M: Model>(
                 count.frontier = u64::from(paths.len() - expanded);
                 if let Some((from, choice, what)) = expansion.violation {
                     count.depth += 1;
-                    return (
-                        count,
-                        End::Violation {
-                            what,
-                            steps: steps(model, &[paths.to(from), vec![choice]].concat()),
-                        },
-                    );
+                    let steps = steps(model, &[paths.to(from), vec![choice]].concat());
+                    return (count, End::Violation { what, steps });
                 }
                 if count.states >= limits.states {
                     return (count, End::LimitReached("states"));

@@ -1,8 +1,7 @@
 //! The `explore` command, which checks all schedules of a small cluster.
 
-use super::{mutant, set_mutant};
+use super::{mutant, progress_bar, set_mutant};
 use clap::ValueEnum;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use klamm_explore::explore::{self, Count, End, Limits, Model};
 use klamm_explore::partition::{self, PartitionModel};
 use klamm_explore::quorum::{self, QuorumModel};
@@ -110,26 +109,15 @@ pub(super) fn explore(args: &Explore) -> ExitCode {
     set_mutant(args.mutant);
     let limits = Limits { states: args.states, bytes: args.memory << 20 };
     match args.model {
-        ModelKind::Quorum => {
-            let model = args.quorum();
-            println!("bounds: {}", model.bounds);
-            run_model(&model, limits)
-        }
-        ModelKind::Partition => {
-            let model = args.partition();
-            println!("bounds: {}", model.bounds);
-            run_model(&model, limits)
-        }
+        ModelKind::Quorum => run_model(&args.quorum(), args.quorum().bounds, limits),
+        ModelKind::Partition => run_model(&args.partition(), args.partition().bounds, limits),
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the wall time is measured from outside")]
-fn run_model(model: &impl Model, limits: Limits) -> ExitCode {
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    bar.set_style(
-        ProgressStyle::with_template("{spinner} {pos} states {per_sec} {elapsed} {msg}")
-            .expect("the template is valid"),
-    );
+fn run_model(model: &impl Model, bounds: impl std::fmt::Display, limits: Limits) -> ExitCode {
+    println!("bounds: {bounds}");
+    let bar = progress_bar(None, "{spinner} {pos} states {per_sec} {elapsed} {msg}");
     let before = Instant::now();
     let (count, end) = explore::explore(model, limits, |count| {
         bar.set_position(count.states);

@@ -1,6 +1,5 @@
 //! One report from the result files of several shards, and of several sweeps.
 
-use super::failed;
 use super::journal::{Origin, Results};
 use super::summary::Summary;
 use anyhow::{Result, anyhow};
@@ -16,13 +15,9 @@ struct Merged {
     shards: BTreeMap<u32, BTreeSet<u32>>,
 }
 
-pub(super) fn merge(files: &[PathBuf]) -> ExitCode {
-    let sweeps = match read(files) {
-        Ok(sweeps) => sweeps,
-        Err(why) => return failed(why),
-    };
+pub(super) fn merge(files: &[PathBuf]) -> Result<ExitCode> {
     let mut is_clean = true;
-    for (origin, Merged { mut summary, shards }) in sweeps {
+    for (origin, Merged { mut summary, shards }) in read(files)? {
         println!("results of {}, profile {}", origin.options, origin.profile);
         is_clean &= summary.print(&origin.tier, &origin.options);
         for (count, indexes) in shards {
@@ -39,7 +34,7 @@ pub(super) fn merge(files: &[PathBuf]) -> ExitCode {
             }
         }
     }
-    ExitCode::from(u8::from(!is_clean))
+    Ok(ExitCode::from(u8::from(!is_clean)))
 }
 
 fn read(files: &[PathBuf]) -> Result<BTreeMap<Origin, Merged>> {

@@ -1,9 +1,9 @@
 //! Tests of the simulator itself: a seed always gives the same run, and both tiers agree.
 
-use super::{Job, Tier, failed};
+use super::{Job, Tier};
 use crate::plan::Plan;
 use anyhow::{Context as _, Result, anyhow};
-use indicatif::{ProgressBar, ProgressDrawTarget};
+use indicatif::ProgressBar;
 use klamm_checker::history::{History, Mop, Polled, Record};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -12,17 +12,12 @@ use std::process::{Command, ExitCode};
 /// The number of records to send when logs are compared.
 const RECORDS: u64 = 200;
 
-pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> ExitCode {
-    let other = match against.map_or_else(std::env::current_exe, Ok) {
-        Ok(other) => other,
-        Err(error) => {
-            return failed(format!(
-                "cannot locate the simulator's executable: {error}; pass its path with --against"
-            ));
-        }
-    };
+pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> Result<ExitCode> {
+    let other = against.map_or_else(std::env::current_exe, Ok).map_err(|error| {
+        anyhow!("cannot locate the simulator's executable: {error}; pass its path with --against")
+    })?;
     let (count, mut differing) = (seeds.end - seeds.start, 0);
-    let bar = ProgressBar::with_draw_target(Some(count), ProgressDrawTarget::stderr());
+    let bar = ProgressBar::new(count);
     for seed in bar.wrap_iter(seeds) {
         if let Err(what) = same_runs(seed, nodes, &other).and_then(|()| same_logs(seed, nodes)) {
             bar.suspend(|| println!("seed {seed}: {what:#}"));
@@ -31,7 +26,7 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
     }
     bar.finish_and_clear();
     println!("compared {count} seeds across two processes and both tiers: {differing} differ");
-    ExitCode::from(u8::from(differing > 0))
+    Ok(ExitCode::from(u8::from(differing > 0)))
 }
 
 /// On each tier another process must produce the same trace, and both tiers must reach the same
@@ -39,15 +34,8 @@ pub(super) fn meta(seeds: Range<u64>, nodes: u32, against: Option<PathBuf>) -> E
 fn same_runs(seed: u64, nodes: u32, other: &Path) -> Result<()> {
     let rule_on = |tier: Tier| {
         let mut command = Command::new(other);
-        command.args([
-            "run",
-            "--seed",
-            &seed.to_string(),
-            "--nodes",
-            &nodes.to_string(),
-            "--tier",
-            tier.name(),
-        ]);
+        command
+            .args(format!("run --seed {seed} --nodes {nodes} --tier {}", tier.name()).split(' '));
         let theirs = std::thread::spawn(move || command.output());
         let job = Job::of_plan(Plan::general(seed).on(nodes), tier);
         let result = job.run_in_thread();

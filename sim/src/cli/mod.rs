@@ -28,8 +28,9 @@ use crate::run;
 use crate::run::tape::Tape;
 use crate::scenario::convert::convert;
 use crate::world::decisions::Decider;
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use klamm_protocol::probe::Mutation;
 use procfs_core::FromRead as _;
 use procfs_core::process::Schedstat;
@@ -384,10 +385,10 @@ impl Job {
         let (outcome, wall) = timed(|| catch_panic(self.mutant, || self.run_tier(recorder)));
         let cpu =
             cpu_time().zip(cpu_before).map_or(wall, |(after, before)| after.saturating_sub(before));
-        let (outcome, features) = outcome.map_or_else(
-            |panic| (Err(panic), Features::default()),
-            |(it, features)| (Ok(it), features),
-        );
+        let (outcome, features) = match outcome {
+            Ok((outcome, features)) => (Ok(outcome), features),
+            Err(panic) => (Err(panic), Features::default()),
+        };
         RunResult { outcome, features, wall, cpu }
     }
 
@@ -451,41 +452,44 @@ fn set_mutant(mutant: Option<Mutation>) {
 pub fn main() -> ExitCode {
     // A panic is caught and reported as a violation.
     std::panic::set_hook(Box::new(|_| {}));
-    match Cli::parse().command {
+    execute(Cli::parse().command).unwrap_or_else(failed)
+}
+
+fn execute(command: Command) -> Result<ExitCode> {
+    Ok(match command {
         Command::Run { seed, args, output, look_at } => {
-            let job = Job::of_seed(
-                seed,
-                RunArgs { look_at: look_at.map(|seconds| (seconds * 1e9) as u64), ..args },
-            );
-            run_and_print(
-                &if output.tape.is_some() {
-                    Job { decider: job.tape.decider(), ..job }
-                } else {
-                    job
-                },
-                &output,
-            )
+            let look_at = look_at.map(|seconds| (seconds * 1e9) as u64);
+            let mut job = Job::of_seed(seed, RunArgs { look_at, ..args });
+            if output.tape.is_some() {
+                job.decider = job.tape.decider();
+            }
+            run_and_print(&job, &output)?
         }
         Command::Replay { file, clean, tier, output } => {
-            tapes::replay_and_print(&file, tier, clean, &output)
+            tapes::replay_and_print(&file, tier, clean, &output)?
         }
-        Command::Shrink { input, out, tries } => tapes::shrink_and_write(input, &out, tries),
+        Command::Shrink { input, out, tries } => tapes::shrink_and_write(input, &out, tries)?,
         Command::Sweep(options) => sweep::sweep(&options),
-        Command::Scenario(args) => scenario::scenario(&args),
-        Command::Convert { folder } => convert(&folder).map_or_else(failed, |text| {
-            println!("{text}");
+        Command::Scenario(args) => scenario::scenario(&args)?,
+        Command::Convert { folder } => {
+            println!("{}", convert(&folder)?);
             ExitCode::SUCCESS
-        }),
-        Command::Merge { files } => merge::merge(&files),
+        }
+        Command::Merge { files } => merge::merge(&files)?,
         Command::Large(options) => large::large(&options),
         Command::Damage(options) => damage::damage(&options),
         Command::Conformance(options) => conformance::conformance(&options),
         Command::Coverage { seeds, args, jobs } => coverage::coverage(seeds, args, jobs),
         Command::Explore(args) => explore::explore(&args),
         Command::Mutants(search) => mutants::mutants(&search),
-        Command::Meta { seeds, nodes, against } => meta::meta(seeds, nodes, against),
+        Command::Meta { seeds, nodes, against } => meta::meta(seeds, nodes, against)?,
         Command::Speed => speed::speed(),
-    }
+    })
+}
+
+fn progress_bar(length: Option<u64>, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr()).with_style(style)
 }
 
 /// Prints why a command has failed.
@@ -495,16 +499,15 @@ fn failed(why: impl std::fmt::Display) -> ExitCode {
 }
 
 /// Runs the job, writes the requested files, and prints the result. The last line is the verdict.
-fn run_and_print(job: &Job, output: &OutputArgs) -> ExitCode {
-    if output.tape.is_some() && job.tier != Tier::Mesh {
-        return failed("tapes can only be recorded on the mesh tier; remove --tier or --tape");
-    }
+fn run_and_print(job: &Job, output: &OutputArgs) -> Result<ExitCode> {
+    ensure!(
+        output.tape.is_none() || job.tier == Tier::Mesh,
+        "tapes can only be recorded on the mesh tier; remove --tier or --tape"
+    );
     let recorder = if output.report.is_some() { Recorder::on() } else { Recorder::default() };
     let result = job.run(&recorder);
-    if let Err(why) = output.write(job, &result, &recorder) {
-        return failed(why);
-    }
-    print_result(job, &result)
+    output.write(job, &result, &recorder)?;
+    Ok(print_result(job, &result))
 }
 
 impl OutputArgs {

@@ -2,7 +2,7 @@
 //! saw.
 
 use super::sweep::in_parallel;
-use super::{catch_panic, failed, seeds};
+use super::{catch_panic, seeds};
 use crate::run::{ScenarioRun, run_scenario};
 use crate::scenario::Scenario;
 use crate::workload::traffic::Tally;
@@ -36,11 +36,7 @@ pub(super) struct ScenarioArgs {
 /// By seed. A run in which a node panicked has the message as its only error.
 type Runs = BTreeMap<u64, ScenarioRun>;
 
-pub(super) fn scenario(args: &ScenarioArgs) -> ExitCode {
-    run(args).map_or_else(failed, |is_clean| ExitCode::from(u8::from(!is_clean)))
-}
-
-fn run(args: &ScenarioArgs) -> Result<bool> {
+pub(super) fn scenario(args: &ScenarioArgs) -> Result<ExitCode> {
     let scenario = Scenario::read(&args.file)?;
     scenario.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let seeds = args.seed.map_or(args.seeds.start..=args.seeds.end - 1, |seed| seed..=seed);
@@ -66,7 +62,7 @@ fn run(args: &ScenarioArgs) -> Result<bool> {
     for (at, node, level, text) in runs.values().flat_map(|run| &run.notes) {
         println!("{at:10.3}s node {node} {level:?} {}", text.escape_debug());
     }
-    Ok(print(&scenario, &runs))
+    Ok(ExitCode::from(u8::from(!print(&scenario, &runs))))
 }
 
 /// What went wrong in a run.

@@ -1,10 +1,10 @@
 //! Writes, replays and shrinks tapes.
 
-use super::{Job, OutputArgs, RunArgs, RunResult, Tier, failed, mutant, run_and_print};
+use super::{Job, OutputArgs, RunArgs, RunResult, Tier, mutant, progress_bar, run_and_print};
 use crate::run::shrink::{Attempt, shrink_tape};
 use crate::run::tape::Tape;
 use anyhow::{Context as _, Result, anyhow};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use klamm_protocol::probe::Mutation;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -81,7 +81,11 @@ impl Job {
     fn of_tape(tape: Tape, tier: Tier, file: &Path) -> Result<Self> {
         let mutant = tape.mutant.as_deref().map(mutant).transpose()?;
         let replay = format!("cargo sim replay {} --tier {}", file.display(), tier.name());
-        Ok(Self { tier, mutant, decider: tape.decider(), replay, tape })
+        Ok(Self { replay, ..Self::replaying(tape, tier, mutant) })
+    }
+
+    fn replaying(tape: Tape, tier: Tier, mutant: Option<Mutation>) -> Self {
+        Self { tier, mutant, decider: tape.decider(), replay: String::new(), tape }
     }
 
     /// The tape with all decisions of the run.
@@ -98,18 +102,16 @@ pub(super) fn replay_and_print(
     tier: Tier,
     clean: bool,
     output: &OutputArgs,
-) -> ExitCode {
-    let job = match read(file).and_then(|tape| Job::of_tape(tape, tier, file)) {
-        Ok(job) => Job { mutant: job.mutant.filter(|_| !clean), ..job },
-        Err(why) => return failed(why),
-    };
+) -> Result<ExitCode> {
+    let mut job = Job::of_tape(read(file)?, tier, file)?;
+    job.mutant.take_if(|_| clean);
     let late = job.tape.plan.faults.iter().filter(|(at, _)| *at > job.tape.plan.load).count();
     if late > 0 {
         eprintln!(
             "warning: {late} of the faults come after the end of `load`, and are not injected"
         );
     }
-    let ended = run_and_print(&job, output);
+    let ended = run_and_print(&job, output).unwrap_or_else(super::failed);
     match job.decider.missing() {
         _ if matches!(tier, Tier::Madsim) => {
             println!("the madsim tier uses only the tape's plan, not its decisions")
@@ -119,13 +121,12 @@ pub(super) fn replay_and_print(
             println!("{missing} decisions were missing from the tape and were drawn from the seed")
         }
     }
-    ended
+    Ok(ended)
 }
 
 /// Runs a tape in a thread of its own.
-fn attempt(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutation>) -> Attempt {
-    let job =
-        Job { tier, mutant, decider: tape.decider(), replay: String::new(), tape: tape.clone() };
+fn attempt(tape: &Tape, tier: Tier, mutant: Option<Mutation>) -> Attempt {
+    let job = Job::replaying(tape.clone(), tier, mutant);
     let result = job.run_in_thread();
     let (virtual_ns, inputs) = result
         .outcome
@@ -140,20 +141,12 @@ fn attempt(tape: &Tape, tier: Tier, mutant: Option<klamm_protocol::probe::Mutati
 }
 
 /// Shrinks a failing run, and writes the resulting tape.
-pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> ExitCode {
+pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Result<ExitCode> {
     let tier = input.args.tier;
-    let job = match input.tape().and_then(|tape| Job::of_tape(tape, tier, out)) {
-        Ok(job) => job,
-        Err(why) => return failed(why),
-    };
-    let Job { tape, mutant, replay, .. } = job;
+    let Job { tape, mutant, replay, .. } = Job::of_tape(input.tape()?, tier, out)?;
     let (seed, faults) = (tape.plan.seed, tape.plan.faults.len());
     let mut written = Ok(());
-    let bar = ProgressBar::with_draw_target(Some(u64::from(tries)), ProgressDrawTarget::stderr());
-    bar.set_style(
-        ProgressStyle::with_template("{bar:40} {pos}/{len} runs {per_sec} {msg}")
-            .expect("the template is valid"),
-    );
+    let bar = progress_bar(Some(tries.into()), "{bar:40} {pos}/{len} runs {per_sec} {msg}");
     // A tape that fails without its mutant too, as one with too few operations to judge does, could
     // not confirm a fix.
     let is_clean = |tape: &Tape| attempt(tape, tier, None).violated_rule.is_none();
@@ -176,20 +169,14 @@ pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Ex
         bar.set_message(format!("{} faults, {} inputs", progress.faults, progress.inputs));
     });
     bar.finish_and_clear();
-    if let Err(why) = written {
-        return failed(why);
-    }
+    written?;
     let Some(small) = small else {
         println!("seed {seed} has no violation: nothing to shrink");
-        return ExitCode::from(1);
+        return Ok(ExitCode::FAILURE);
     };
-    if let Err(why) = write(&small, out) {
-        return failed(why);
-    }
+    write(&small, out)?;
     println!("violated rule: {}", small.violated_rule.as_deref().unwrap_or_default());
-    let result =
-        Job { tier, mutant, decider: small.decider(), replay: String::new(), tape: small.clone() }
-            .run_in_thread();
+    let result = Job::replaying(small.clone(), tier, mutant).run_in_thread();
     if let Some(violation) = result.violations().first() {
         println!("violation: {violation}");
     }
@@ -205,5 +192,5 @@ pub(super) fn shrink_and_write(input: ShrinkInput, out: &Path, tries: u32) -> Ex
         println!("{:10.6}s {}", *at as f64 / 1e9, fault.describe());
     }
     println!("replay: {replay}");
-    ExitCode::SUCCESS
+    Ok(ExitCode::SUCCESS)
 }

@@ -54,6 +54,7 @@ use klamm_protocol::topic::{Topic, TopicPartition};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use crate::plan::PARTITIONS;
@@ -132,6 +133,17 @@ pub struct WorkloadState {
 /// Shared by the clients of one run, which all run on one thread.
 pub type SharedState = Rc<RefCell<WorkloadState>>;
 
+/// A value that the clients share with the oracle. A run has one thread. The mutex keeps the public
+/// types that hold this `Send` and `Sync`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Locked<T>(Arc<Mutex<T>>);
+
+impl<T> Locked<T> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl WorkloadState {
     /// Allocates a new process number.
     pub fn process(&mut self) -> Process {
@@ -147,15 +159,20 @@ impl WorkloadState {
         Value(*next)
     }
 
+    /// A group's ledger, which knows how often the group has been deleted by now.
+    pub(crate) fn group(&mut self, group: &str) -> &mut Ledger {
+        let ledger = self.groups.entry(group.to_owned()).or_default();
+        ledger.set_deletions(self.group_deletions.count(group));
+        ledger
+    }
+
     /// Applies `act` to a group's ledger, and records its error as a violation.
     pub(crate) fn with_group(
         &mut self,
         group: &str,
         act: impl FnOnce(&mut Ledger) -> Result<(), String>,
     ) {
-        let ledger = self.groups.entry(group.to_owned()).or_default();
-        ledger.set_deletions(self.group_deletions.count(group));
-        if let Err(what) = act(ledger) {
+        if let Err(what) = act(self.group(group)) {
             self.violations.push(format!("group {group}: {what}"));
         }
     }

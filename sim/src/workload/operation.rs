@@ -1,7 +1,7 @@
 //! What canaries report about their operations, for the `progress` check.
 
+use super::Locked;
 use klamm_protocol::collections::SortedMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What an operation needs besides the leaders of its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +30,4 @@ pub(crate) struct Operation {
 
 /// By the canary's name, the operations that the check has not finished with. Only the last one can
 /// be in progress.
-///
-/// A run has one thread. The mutex keeps the public types that hold this `Send` and `Sync`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Operations(Arc<Mutex<ByCanary>>);
-
-type ByCanary = SortedMap<&'static str, Vec<Operation>>;
-
-impl Operations {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, ByCanary> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub(crate) type Operations = Locked<SortedMap<&'static str, Vec<Operation>>>;

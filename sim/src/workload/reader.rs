@@ -527,11 +527,11 @@ fn offset_of(record: &Record) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workload::replica_selection::tests::led_by;
     use crate::world::actor::{FromClient, ToClient, node_address};
     use klamm_protocol::id::CallId;
     use klamm_protocol::time::Now;
     use klamm_protocol::wire::api::fetch::{FetchResponse, FetchableTopicResponse};
-    use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
     use klamm_protocol::{Request, Response};
 
     /// A reader whose connections all succeed.
@@ -579,20 +579,6 @@ mod tests {
         }
     }
 
-    fn led_in(epoch: i32) -> Response {
-        let partition = MetadataResponsePartition {
-            leader_id: BrokerId(1),
-            leader_epoch: LeaderEpoch(epoch),
-            ..Default::default()
-        };
-        let topic = MetadataResponseTopic {
-            name: Some(topic_partition_of(Key(0)).0),
-            partitions: vec![partition],
-            ..Default::default()
-        };
-        Response::Metadata(MetadataResponse { topics: vec![topic], ..Default::default() })
-    }
-
     fn refused(error_code: ErrorCode) -> Response {
         let partitions = vec![PartitionData { error_code, ..Default::default() }];
         let responses = vec![FetchableTopicResponse {
@@ -613,7 +599,7 @@ mod tests {
         ];
         for (reported, error_code, epoch, violations) in visits {
             assert_eq!(bench.next_request(), None);
-            bench.respond(led_in(reported));
+            bench.respond(led_by(1, reported).into());
             assert_eq!(bench.next_request(), Some(epoch));
             bench.respond(refused(error_code));
             assert_eq!(bench.shared.borrow().violations.len(), violations, "{error_code:?}");

@@ -139,7 +139,7 @@ pub(super) fn leader_in(response: &MetadataResponse, key: Key) -> Option<(Broker
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use klamm_protocol::wire::api::metadata::{MetadataResponsePartition, MetadataResponseTopic};
 
@@ -149,7 +149,7 @@ mod tests {
         ReplicaSelection::new(Racks { own: "r1".to_owned(), brokers: brokers.to_vec() }, Key(0))
     }
 
-    fn led_by(leader: i32, epoch: i32) -> MetadataResponse {
+    pub(crate) fn led_by(leader: i32, epoch: i32) -> MetadataResponse {
         let partition = MetadataResponsePartition {
             leader_id: BrokerId(leader),
             leader_epoch: LeaderEpoch(epoch),

@@ -25,8 +25,7 @@ pub(super) async fn run(script: Script, plan: Plan) {
         // Errors are expected during faults.
         let Ok(offset) = look_up(&script, node, time).await else { continue };
         let shared = &mut *script.shared().borrow_mut();
-        let uploaded = shared.uploaded.lock().get(&(TOPIC.to_owned(), PartitionIndex(0))).copied();
-        if time == LATEST_TIERED && offset >= uploaded.unwrap_or_default() {
+        if time == LATEST_TIERED && offset >= shared.uploaded.end(TOPIC, PartitionIndex(0)) {
             shared.violations.push(format!(
                 "tiering: the latest tiered offset is not in the bucket [{offset} of {TOPIC}-0]"
             ));

@@ -3,7 +3,7 @@
 
 use super::script::requests::{self, TOPIC};
 use super::script::{Client, ScriptActor};
-use super::{SharedState, pick, tier_offsets};
+use super::{Locked, SharedState, pick, tier_offsets};
 use crate::plan::Plan;
 use crate::random::Random as _;
 use crate::world::actor::{BoxedActor, ClientId};
@@ -14,8 +14,6 @@ use klamm_protocol::rng;
 use klamm_protocol::time::Instant;
 use klamm_protocol::wire::api::fetch::{FetchPartition, FetchRequest};
 use klamm_protocol::wire::batch::Batch;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const COPY_DISABLE: &str = "remote.log.copy.disable";
@@ -27,32 +25,27 @@ type Ends = SortedMap<(String, PartitionIndex), Offset>;
 /// and so return nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uploaded {
-    ends: Arc<Mutex<Ends>>,
-    has_bucket: Arc<AtomicBool>,
+    ends: Locked<Ends>,
+    has_bucket: Locked<bool>,
 }
 
 impl Uploaded {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Ends> {
-        self.ends.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn add_bucket(&self) {
-        self.has_bucket.store(true, Ordering::Relaxed);
+        *self.has_bucket.lock() = true;
     }
 
     pub(crate) fn has_bucket(&self) -> bool {
-        self.has_bucket.load(Ordering::Relaxed)
+        *self.has_bucket.lock()
     }
 
     pub(crate) fn end(&self, topic: &str, index: PartitionIndex) -> Offset {
-        self.lock().get(&(topic.to_owned(), index)).copied().unwrap_or_default()
+        self.ends.lock().get(&(topic.to_owned(), index)).copied().unwrap_or_default()
     }
 
     pub(crate) fn raise(&self, topic: &str, index: PartitionIndex, end: Offset) {
-        self.lock()
-            .entry((topic.to_owned(), index))
-            .and_modify(|known| *known = end.max(*known))
-            .or_insert(end);
+        let mut ends = self.ends.lock();
+        let known = ends.entry((topic.to_owned(), index)).or_insert(end);
+        *known = end.max(*known);
     }
 }
 
@@ -120,7 +113,7 @@ async fn read_old_records(mut client: Client, seed: u64) {
     let mut rng = rng::stream(seed, "old records");
     let mut positions = Ends::new();
     while client.turn(Duration::from_millis(rng.random_range(10..400))).await {
-        let uploaded = client.shared().borrow().uploaded.lock().clone();
+        let uploaded = client.shared().borrow().uploaded.ends.lock().clone();
         let mut partitions = Vec::new();
         for ((topic, partition), end) in uploaded.into_iter().filter(|(_, end)| end.0 > 0) {
             let position = positions.entry((topic.clone(), partition)).or_default();

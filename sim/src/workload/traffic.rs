@@ -1,7 +1,7 @@
 //! The producers and groups of a scenario, and what they have seen. A record's key is its position
 //! in the ledger, so compaction removes none.
 
-use super::script::{Outcome, Script, require_ok};
+use super::script::{Outcome, Script};
 use crate::scenario::{self, Scenario};
 use crate::world::process::Process;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use klamm_client::consumer::GroupConfig;
 use klamm_client::producer::{NewRecord, Token, Why};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{Offset, PartitionIndex};
-use klamm_protocol::wire::record::{Payload, Record, Records};
+use klamm_protocol::wire::record::{Payload, Record};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -311,19 +311,7 @@ async fn read(script: &Script, node: u32, partition: (&str, i32)) -> Outcome<(Of
     let (leader, _) = script.leader(node, partition).await?;
     let end = script.list_offset(leader, partition, -1).await?;
     let start = script.list_offset(leader, partition, -2).await?;
-    let (mut next, mut ids) = (start, Vec::new());
-    while next < end {
-        let (data, batches) = script.fetch(leader, Script::fetch_request(partition, next)).await?;
-        require_ok("Fetch", data.error_code)?;
-        for batch in &batches {
-            let records: Vec<Record> = Records::of(batch, 1 << 24)
-                .and_then(Iterator::collect)
-                .map_err(|bad| bad.to_string())?;
-            ids.extend(records.iter().filter(|it| it.offset >= next).map(id_of));
-        }
-        next = batches.last().ok_or("the log ends early")?.header().next_offset();
-    }
-    Ok((start, ids))
+    Ok((start, script.read(leader, partition, start..end).await?.iter().map(id_of).collect()))
 }
 
 #[cfg(test)]

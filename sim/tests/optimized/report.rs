@@ -52,7 +52,7 @@ fn data(page: &str) -> Value {
 #[test]
 fn a_report_keeps_the_trace_and_shows_the_violation() {
     let (recorded, report) = recorded(1, &[FOUND]);
-    let (plain, _) = commands::sim(&["run", "--nodes", "3", "--seed", "1"]);
+    let (plain, _) = commands::sim("run --nodes 3 --seed 1", &[]);
     let same = format!("trace {:016x} events {} ", recorded.trace, recorded.events);
     assert!(
         plain.contains(&same),
@@ -83,28 +83,14 @@ fn a_report_keeps_the_trace_and_shows_the_violation() {
     for part in ["state_changes", "bands", "notes", "lanes", "operations", "messages", "story"] {
         assert!(data[part].as_array().is_some_and(|all| !all.is_empty()), "there are {part}");
     }
+    let list = |value: &Value| value.as_array().expect("a list").clone();
     let partition = &data["partitions"][affected];
-    assert!(!partition["decided"].as_array().expect("a list").is_empty(), "its leaders are known");
-    assert!(
-        partition["replicas"]
-            .as_object()
-            .expect("by node")
-            .values()
-            .any(|points| points.as_array().is_some_and(|all| all.len() > 2))
-    );
-    let names: Vec<&str> = data["partitions"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .filter_map(|partition| partition["name"].as_str())
-        .collect();
-    assert!(names.contains(&"__cluster_metadata-0"), "{names:?}");
-    let received = data["messages"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .filter(|message| message[1].as_i64() > message[0].as_i64())
-        .count();
+    assert!(!list(&partition["decided"]).is_empty(), "its leaders are known");
+    let replicas = partition["replicas"].as_object().expect("by node");
+    assert!(replicas.values().any(|points| list(points).len() > 2));
+    assert!(list(&data["partitions"]).iter().any(|it| it["name"] == "__cluster_metadata-0"));
+    let received =
+        list(&data["messages"]).iter().filter(|it| it[1].as_i64() > it[0].as_i64()).count();
     assert!(received > 100, "{received} messages were received after they were sent");
 
     let text = report::text(&report);

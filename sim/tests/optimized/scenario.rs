@@ -7,7 +7,7 @@ fn run(text: &str) -> (String, bool) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("incident.txt");
     std::fs::write(&file, text).expect("a temporary file");
-    sim(&["scenario", file.to_str().expect("UTF-8"), "--seeds", "0..1"])
+    sim("scenario --seeds 0..1", &[file.to_str().expect("UTF-8")])
 }
 
 #[test]

@@ -25,7 +25,6 @@ use node::{Node, directory, id};
 use script::Script;
 use std::fmt;
 use std::hash::Hash as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 const BROKERS: usize = 3;
@@ -33,7 +32,7 @@ const BROKERS: usize = 3;
 const CONTROLLER: usize = 3;
 
 /// The bounds of the exploration. States outside them are not explored.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub struct Bounds {
     /// Messages in flight.
     pub flight: usize,
@@ -78,18 +77,6 @@ impl Bounds {
     };
 }
 
-/// The remaining budget for each kind of event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Left {
-    timers: u8,
-    crashes: u8,
-    losses: u8,
-    writes: u8,
-    elections: u8,
-    shrinks: u8,
-    retries: u8,
-}
-
 /// All brokers, the controller, and the messages in flight.
 #[derive(Clone)]
 pub struct State {
@@ -97,7 +84,8 @@ pub struct State {
     net: Vec<Rc<Message>>,
     script: Rc<Script>,
     history: Rc<History>,
-    budget: Left,
+    /// The remaining budget for each kind of event.
+    budget: Bounds,
     /// A bit set of the brokers that the current step has touched.
     touched: u32,
     /// The number and offset of each acknowledged record.
@@ -203,13 +191,13 @@ impl State {
         }
     }
 
-    fn begin(budget: Left) -> Result<Self, String> {
+    fn begin(budget: Bounds) -> Result<Self, String> {
         let mut state = Self {
             nodes: (0..BROKERS).map(|i| Rc::new(Node::new(i))).collect(),
             net: Vec::new(),
             script: Rc::new(Script::new()),
             history: Rc::new(History::new()),
-            budget: Left { retries: u8::MAX, ..budget },
+            budget: Bounds { retries: u8::MAX, ..budget },
             touched: 0,
             acknowledged: Vec::new(),
         };
@@ -229,10 +217,7 @@ impl Model for PartitionModel {
     /// All brokers have the empty partition, and the two followers' fetches are waiting at the
     /// leader.
     fn start(&self) -> State {
-        let Bounds { timers, crashes, losses, writes, elections, shrinks, retries, .. } =
-            self.bounds;
-        State::begin(Left { timers, crashes, losses, writes, elections, shrinks, retries })
-            .expect("the initial state is valid")
+        State::begin(self.bounds).expect("the initial state is valid")
     }
 
     fn choices(&self, state: &State) -> Vec<Choice> {
@@ -281,16 +266,12 @@ impl Model for PartitionModel {
     }
 
     fn apply(&self, state: &State, choice: &Choice) -> Transition<State> {
-        let mut next = State { touched: 0, ..state.clone() };
-        match catch_unwind(AssertUnwindSafe(|| next.step(*choice))) {
-            Ok(Ok(())) => {}
-            Ok(Err(what)) => return Transition::Violation(what),
-            Err(panic) => return Transition::Violation(super::panic_message(&*panic)),
-        }
-        if next.net.len() > self.bounds.flight {
-            return Transition::OutOfBounds;
-        }
-        Transition::To(next)
+        let is_in_bounds = |next: &State| next.net.len() <= self.bounds.flight;
+        Transition::of(
+            State { touched: 0, ..state.clone() },
+            |next| next.step(*choice),
+            is_in_bounds,
+        )
     }
 
     fn key(&self, state: &State) -> u128 {
@@ -336,13 +317,8 @@ impl Model for PartitionModel {
     fn show(&self, state: &State) -> String {
         let line = |(i, node): (usize, &Rc<Node>)| {
             let log = node.log();
-            let records = log.map(|log| {
-                log.batches
-                    .iter()
-                    .map(|batch| batch.header().leader_epoch.to_string())
-                    .collect::<Vec<_>>()
-                    .join(" ")
-            });
+            let batches = log.iter().flat_map(|log| &log.batches);
+            let epochs: Vec<_> = batches.map(|it| it.header().leader_epoch.to_string()).collect();
             let view = node.broker.view();
             let partition = view.partitions().find(|partition| partition.id.topic == script::TOPIC);
             let role = partition.map_or("no replica".to_owned(), |partition| {
@@ -371,7 +347,7 @@ impl Model for PartitionModel {
                 "            node {}: batch epochs [{}], durable offset {synced}, high watermark \
                  {high}, {role}",
                 id(i),
-                records.unwrap_or_default()
+                epochs.join(" ")
             )
         };
         state.nodes.iter().enumerate().map(line).collect::<Vec<_>>().join("\n")

@@ -22,13 +22,13 @@ use klamm_metadata::invariant::Verdict;
 use klamm_testkit::quorum::{History, offset};
 use member::{Member, TOKEN};
 use net::{Caller, Message};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::Hash as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 /// The bounds of the exploration. States outside them are not explored.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub struct Bounds {
     /// Nodes that vote.
     pub voters: usize,
@@ -77,22 +77,14 @@ impl Bounds {
     };
 }
 
-/// The remaining budget for each kind of event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Left {
-    timers: u8,
-    crashes: u8,
-    losses: u8,
-    writes: u8,
-}
-
 /// All nodes, and the messages in flight.
 #[derive(Clone)]
 pub struct State {
     members: Vec<Rc<Member>>,
     net: Vec<Rc<Message>>,
     history: Rc<History>,
-    budget: Left,
+    /// The remaining budget for each kind of event.
+    budget: Bounds,
     voters: usize,
 }
 
@@ -177,13 +169,13 @@ impl Model for QuorumModel {
     type Choice = Choice;
 
     fn start(&self) -> State {
-        let Bounds { voters, observers, timers, crashes, losses, writes, .. } = self.bounds;
+        let Bounds { voters, observers, .. } = self.bounds;
         let count = voters + observers;
         let mut state = State {
             members: (0..count).map(|i| Rc::new(Member::new(i, voters))).collect(),
             net: Vec::new(),
             history: Rc::new(History::default()),
-            budget: Left { timers, crashes, losses, writes },
+            budget: self.bounds,
             voters,
         };
         for i in 0..count {
@@ -224,39 +216,22 @@ impl Model for QuorumModel {
             }
             if budget.crashes > 0 && !is_fresh {
                 // Either the synced part of the log survives, or all of it.
-                let kept = if disk.durable < disk.log.len() {
-                    vec![disk.durable, disk.log.len()]
-                } else {
-                    vec![disk.durable]
-                };
-                let durable_saves = 0..=disk.saving.len();
-                all.extend(kept.iter().flat_map(|kept| {
-                    durable_saves.clone().map(|durable_saves| Choice::Crash {
-                        node: i,
-                        kept: *kept,
-                        durable_saves,
-                    })
-                }));
+                for kept in BTreeSet::from([disk.durable, disk.log.len().max(disk.durable)]) {
+                    let crash = |durable_saves| Choice::Crash { node: i, kept, durable_saves };
+                    all.extend((0..=disk.saving.len()).map(crash));
+                }
             }
         }
         all
     }
 
     fn apply(&self, state: &State, choice: &Choice) -> Transition<State> {
-        let mut next = state.clone();
-        match catch_unwind(AssertUnwindSafe(|| next.step(*choice))) {
-            Ok(Ok(())) => {}
-            Ok(Err(what)) => return Transition::Violation(what),
-            Err(panic) => return Transition::Violation(super::panic_message(&*panic)),
-        }
         let Bounds { epochs, log, flight, .. } = self.bounds;
         let is_beyond = |member: &Rc<Member>| {
             member.node.quorum().epoch().0 > epochs || member.node.disk().log.len() > log
         };
-        if next.net.len() > flight || next.members.iter().any(is_beyond) {
-            return Transition::OutOfBounds;
-        }
-        Transition::To(next)
+        let is_in_bounds = |it: &State| it.net.len() <= flight && !it.members.iter().any(is_beyond);
+        Transition::of(state.clone(), |next| next.step(*choice), is_in_bounds)
     }
 
     fn key(&self, state: &State) -> u128 {

@@ -329,9 +329,7 @@ fn corrupt_kind(disks: &[Disk], what: CorruptFile, pick: u64, bounds: &Corruptio
             {
                 disk.remove_externally(path)
             }
-            CorruptFile::Index => {
-                disk.edit(path, |bytes| bytes.truncate(bytes.len().saturating_sub(1)))
-            }
+            CorruptFile::Index => disk.edit(path, |bytes| _ = bytes.pop()),
             CorruptFile::Epochs | CorruptFile::RecoveryPoints | CorruptFile::HighWatermarks => {
                 disk.edit(path, |bytes| bytes.iter_mut().take(1).for_each(|byte| *byte = b'?'))
             }

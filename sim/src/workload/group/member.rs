@@ -55,6 +55,12 @@ pub struct Options {
     pub starts_at: Instant,
 }
 
+impl Options {
+    fn next_disruption(&self, now: Now, rng: &mut Rng) -> Instant {
+        now.at.after(self.disruption_interval.mul_f64(rng.random_range(0.5..1.5)))
+    }
+}
+
 /// A running process.
 struct Running {
     machine: Consumer,
@@ -144,6 +150,10 @@ impl MemberActor {
         self.shared.borrow().draining
     }
 
+    fn running(&mut self) -> Option<&mut Running> {
+        if let State::Running(running) = &mut self.state { Some(running) } else { None }
+    }
+
     fn pause(&mut self, most: Duration) -> Duration {
         most.mul_f64(self.rng.random_range(0.0..1.0))
     }
@@ -174,8 +184,7 @@ impl MemberActor {
             ..Config::new(self.options.common.clone())
         };
         let machine = Consumer::new(config, seed);
-        let next_disruption =
-            now.at.after(self.options.disruption_interval.mul_f64(self.rng.random_range(0.5..1.5)));
+        let next_disruption = self.options.next_disruption(now, &mut self.rng);
         self.state = State::Running(Box::new(Running {
             machine,
             busy: None,
@@ -195,13 +204,9 @@ impl MemberActor {
     }
 
     fn subscribe(&mut self, now: Now, topics: BTreeSet<Topic>) {
-        let keys = keys_of(&topics);
-        let action = Action::Subscribe { keys };
-        {
-            let mut shared = self.shared.borrow_mut();
-            shared.recorder.invoke(now.at.0, self.process, action.clone());
-            shared.recorder.complete(now.at.0, self.process, Completion::ok(action));
-        }
+        let action = Action::Subscribe { keys: keys_of(&topics) };
+        self.shared.borrow_mut().recorder.invoke(now.at.0, self.process, action.clone());
+        self.shared.borrow_mut().recorder.complete(now.at.0, self.process, Completion::ok(action));
         self.command(now, Command::Subscribe { topics });
     }
 
@@ -217,11 +222,8 @@ impl MemberActor {
             shared.recorder.invoke(now.at.0, self.process, Action::Crash);
         }
         shared.recorder.complete(now.at.0, self.process, Completion::info("the consumer crashed"));
-        if let Some(ownership) = shared
-            .groups
-            .get_mut(&self.options.group.id)
-            .and_then(|ledger| ledger.ownership.as_mut())
-        {
+        let ledger = shared.groups.get_mut(&self.options.group.id);
+        if let Some(ownership) = ledger.and_then(|ledger| ledger.ownership.as_mut()) {
             ownership.remove_process(self.tap.process());
         }
         self.out.extend(running.conns.into_keys().map(|conn| FromClient::Close { conn }));
@@ -255,10 +257,9 @@ impl MemberActor {
                 Effect::Connect { conn, to } => {
                     let conn = external_conn(self.incarnation, conn);
                     // Identify the node regardless of which address it has.
-                    running.conns.insert(
-                        conn,
-                        to.host.chars().take_while(|letter| *letter != '.').collect(),
-                    );
+                    running
+                        .conns
+                        .insert(conn, to.host.chars().take_while(|it| *it != '.').collect());
                     self.out.push_back(FromClient::Connect { conn, to });
                 }
                 Effect::Send { conn, call, version, mut request, expects_response: answered } => {
@@ -271,10 +272,9 @@ impl MemberActor {
                         LateJoin::of(now.at, conn, call, version, &request, &mut self.rng)
                             .or(running.duplicate.take());
                     let node = running.conns.get(&conn).map_or("", String::as_str);
-                    self.shared.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                        self.tap.on_request(now.at.0, call, node, &request, ledger);
-                        Ok(())
-                    });
+                    let shared = &mut *self.shared.borrow_mut();
+                    let ledger = shared.group(&self.options.group.id);
+                    self.tap.on_request(now.at.0, call, node, &request, ledger);
                     self.out.push_back(FromClient::Send { conn, call, version, request, answered });
                 }
                 Effect::Close { conn, .. } => {
@@ -336,10 +336,7 @@ impl MemberActor {
         for (part, records) in records {
             self.check(&part, &records);
             let offsets = records.iter().map(|record| record.offset.0);
-            self.shared.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                ledger.process(&part, offsets);
-                Ok(())
-            });
+            self.shared.borrow_mut().group(&self.options.group.id).process(&part, offsets);
             let Some(key) = key_of(&part) else { continue };
             let seen = records.iter().filter_map(|record| {
                 let value = record.payload.value.as_deref().and_then(decode)?;
@@ -424,16 +421,14 @@ impl MemberActor {
             Disruption::Crash => self.crash(now, long),
             Disruption::Leave => self.close(now),
             Disruption::Hang => {
-                if let State::Running(running) = &mut self.state {
+                if let Some(running) = self.running() {
                     running.suspended_until = Some(now.at.after(long));
                 }
             }
             // Only a member that is processing records can delay its next poll.
             Disruption::PollLate => {
-                if let State::Running(running) = &mut self.state
-                    && running.busy.is_some()
-                {
-                    running.busy = Some(now.at.after(busy));
+                if let Some(until) = self.running().and_then(|running| running.busy.as_mut()) {
+                    *until = now.at.after(busy);
                 }
             }
             Disruption::CommitLower => self.commit_lower(now),
@@ -466,24 +461,13 @@ impl MemberActor {
         let is_partial = topics != self.options.topics;
         if let State::Running(running) = &mut self.state {
             running.is_partial = is_partial;
-        }
-        // In the consumer protocol, a static member's subscription takes effect immediately.
-        let is_classic = matches!(&self.state, State::Running(running) if running.is_classic);
-        if let Some(instance) = self.options.group.instance.clone()
-            && is_partial
-            && is_classic
-        {
-            self.shared
-                .borrow_mut()
-                .groups
-                .entry(self.options.group.id.clone())
-                .or_default()
-                .changed
-                .insert(instance);
+            // In the consumer protocol, a static member's subscription takes effect immediately.
+            let GroupConfig { id, instance, .. } = &self.options.group;
+            let instance = instance.clone().filter(|_| is_partial && running.is_classic);
+            self.shared.borrow_mut().groups.entry(id.clone()).or_default().changed.extend(instance);
         }
         self.subscribe(now, topics);
-        let is_busy = matches!(&self.state, State::Running(running) if running.busy.is_some());
-        if !is_busy {
+        if self.running().is_none_or(|running| running.busy.is_none()) {
             self.start_poll(now);
         }
     }
@@ -506,28 +490,17 @@ impl MemberActor {
                     running.commits = now.at.after(LAST_COMMITS);
                 }
                 if is_disruption_due {
-                    running.next_disruption = now.at.after(
-                        self.options.disruption_interval.mul_f64(self.rng.random_range(0.5..1.5)),
-                    );
+                    running.next_disruption = self.options.next_disruption(now, &mut self.rng);
                 }
                 let duplicate = running.duplicate.take_if(|duplicate| duplicate.at <= now.at);
-                if duplicate.is_some() {
-                    self.shared.borrow_mut().with_group(&self.options.group.id, |ledger| {
-                        if let Some(ownership) = &mut ledger.ownership {
-                            ownership.on_duplicate_join(now.at.0, self.tap.process());
-                        }
-                        Ok(())
-                    });
+                if let Some(LateJoin { conn, call, version, request, .. }) = duplicate {
+                    let shared = &mut *self.shared.borrow_mut();
+                    if let Some(ownership) = &mut shared.group(&self.options.group.id).ownership {
+                        ownership.on_duplicate_join(now.at.0, self.tap.process());
+                    }
+                    let (request, answered) = (Box::new(request), true);
+                    self.out.push_back(FromClient::Send { conn, call, version, request, answered });
                 }
-                self.out.extend(duplicate.map(
-                    |LateJoin { conn, call, version, request, .. }| FromClient::Send {
-                        conn,
-                        call,
-                        version,
-                        request: Box::new(request),
-                        answered: true,
-                    },
-                ));
                 self.input(now, Input::Tick);
                 if busy {
                     self.start_poll(now);
@@ -584,14 +557,11 @@ impl MemberActor {
                     |ledger: &mut Ledger| self.tap.on_response(now.at.0, call, &response, ledger);
                 self.shared.borrow_mut().with_group(&self.options.group.id, record);
                 if let Response::OffsetFetch(result) = &*response {
-                    let fetched_offsets = result.topics.iter().flat_map(|topic| {
-                        topic.partitions.iter().map(move |partition| (topic, partition))
-                    });
-                    let fetched_offsets = fetched_offsets
-                        .filter(|(_, partition)| partition.error_code == ErrorCode::NONE);
-                    self.fetched_offsets.extend(fetched_offsets.map(|(topic, p)| {
-                        TopicPartition::new(topic.name.as_str(), p.partition_index.0)
-                    }));
+                    for topic in &result.topics {
+                        let fetched = topic.partitions.iter().filter(|it| it.error_code.is_none());
+                        let part = |index| TopicPartition::new(topic.name.as_str(), index);
+                        self.fetched_offsets.extend(fetched.map(|it| part(it.partition_index.0)));
+                    }
                 }
                 self.input(now, Input::Response { call: CallId(call.0 & 0xffff_ffff), response });
             }
@@ -647,13 +617,9 @@ impl Actor for MemberActor {
                     return machine;
                 }
                 let duplicate = running.duplicate.as_ref().map(|duplicate| duplicate.at);
-                machine
-                    .into_iter()
-                    .chain(running.busy)
-                    .chain(duplicate)
-                    .chain([running.next_disruption])
-                    .chain(self.is_draining().then_some(running.commits))
-                    .min()
+                let commits = self.is_draining().then_some(running.commits);
+                let disruption = Some(running.next_disruption);
+                [machine, running.busy, duplicate, disruption, commits].into_iter().flatten().min()
             }
         }
     }

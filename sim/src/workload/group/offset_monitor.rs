@@ -37,10 +37,8 @@ pub(super) async fn fetch_offsets(
     let (group_id, topics) = (group.to_owned(), Some(topics.collect()));
     let (version, request) = OffsetFetchRequest { group_id, topics, ..Default::default() }.encode();
     let (mut tap, call) = (Tap::default(), CallId(0));
-    client.shared().borrow_mut().with_group(group, |ledger| {
-        tap.on_request(client.now().0, call, "", &request, ledger);
-        Ok(())
-    });
+    let now = client.now().0;
+    tap.on_request(now, call, "", &request, client.shared().borrow_mut().group(group));
     let response = client.exchange(version, request).await?;
     let shared = &mut *client.shared().borrow_mut();
     shared.with_group(group, |ledger| tap.on_response(client.now().0, call, &response, ledger));

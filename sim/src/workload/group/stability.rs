@@ -112,13 +112,9 @@ impl Monitor {
     }
 
     async fn check_state(&mut self, group: &str) -> Outcome {
-        let uses_consumer_protocol = self
-            .client
-            .shared()
-            .borrow()
-            .groups
-            .get(group)
-            .is_some_and(|it| it.ownership.is_some());
+        let ledger =
+            self.client.shared().borrow().groups.get(group).map(|it| it.ownership.is_some());
+        let uses_consumer_protocol = ledger == Some(true);
         if uses_consumer_protocol {
             // The group may have either type by now.
             let listed = self.client.call(ListGroupsRequest::default()).await?.groups;

@@ -6,18 +6,17 @@ use super::ownership::{Heartbeat, Part};
 use klamm_protocol::assign::Assignor;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
-use klamm_protocol::id::{CallId, PartitionIndex, Uuid};
+use klamm_protocol::id::{CallId, PartitionIndex};
 use klamm_protocol::topic::{Topic, TopicPartition};
 use klamm_protocol::wire::api::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use klamm_protocol::wire::api::join_group::JoinGroupResponseMember;
-use klamm_protocol::wire::api::metadata::MetadataResponse;
 use klamm_protocol::wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
 use klamm_protocol::wire::api::offset_fetch::OffsetFetchResponse;
 use klamm_protocol::wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use klamm_protocol::wire::records::consumer::{
-    ConsumerProtocolAssignment, ConsumerProtocolSubscription,
+    self, ConsumerProtocolAssignment, ConsumerProtocolSubscription,
 };
 use klamm_protocol::{Request, Response};
 use std::collections::BTreeSet;
@@ -70,10 +69,7 @@ impl Tap {
             let subscription = request.protocols.first().and_then(|protocol| {
                 ConsumerProtocolSubscription::decode(protocol.metadata.clone()).ok()
             });
-            let owned = subscription
-                .iter()
-                .flat_map(|subscription| &subscription.owned_partitions)
-                .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
+            let owned = subscription.iter().flat_map(|it| named(&it.owned_partitions));
             let owner =
                 request.group_instance_id.clone().unwrap_or_else(|| request.member_id.clone());
             let owned = Some(ownership.resolve(owned));
@@ -87,39 +83,26 @@ impl Tap {
                 ..Heartbeat::default()
             });
         }
-        if let Request::JoinGroup(_) = request {
-            self.in_flight.insert(call, (InFlight::Join, ledger.deletions));
-        } else if let Request::SyncGroup(request) = request {
-            self.in_flight.insert(
-                call,
-                (
-                    InFlight::Sync { identity: member_of(request, self.process), sent: now },
-                    ledger.deletions,
-                ),
-            );
-        } else if let Request::OffsetCommit(request) = request {
-            self.in_flight.insert(
-                call,
-                (
-                    InFlight::Commit {
-                        commit_id: commit(now, request, self.process, ledger),
-                        node: node.to_owned(),
-                    },
-                    ledger.deletions,
-                ),
-            );
-        } else if let Request::OffsetFetch(_) = request {
-            self.in_flight.insert(
-                call,
-                (InFlight::Committed { sent: now, node: node.to_owned() }, ledger.deletions),
-            );
-        } else if let (Request::ConsumerGroupHeartbeat(request), Some(ownership)) =
-            (request, &mut ledger.ownership)
-        {
-            let heartbeat = heartbeat(now, node, request, self.process);
-            ownership.on_heartbeat(&heartbeat);
-            self.in_flight.insert(call, (InFlight::Heartbeat(heartbeat), ledger.deletions));
-        }
+        let in_flight = match (request, &mut ledger.ownership) {
+            (Request::JoinGroup(_), _) => InFlight::Join,
+            (Request::SyncGroup(request), _) => {
+                InFlight::Sync { identity: member_of(request, self.process), sent: now }
+            }
+            (Request::OffsetCommit(request), _) => {
+                let commit_id = commit(now, request, self.process, ledger);
+                InFlight::Commit { commit_id, node: node.to_owned() }
+            }
+            (Request::OffsetFetch(_), _) => {
+                InFlight::Committed { sent: now, node: node.to_owned() }
+            }
+            (Request::ConsumerGroupHeartbeat(request), Some(ownership)) => {
+                let heartbeat = heartbeat(now, node, request, self.process);
+                ownership.on_heartbeat(&heartbeat);
+                InFlight::Heartbeat(heartbeat)
+            }
+            _ => return,
+        };
+        self.in_flight.insert(call, (in_flight, ledger.deletions));
     }
 
     /// Records a response.
@@ -134,8 +117,8 @@ impl Tap {
         ledger: &mut Ledger,
     ) -> Result<(), String> {
         if let (Response::Metadata(response), Some(ownership)) = (response, &mut ledger.ownership) {
-            for (topic, id) in topic_ids(response) {
-                ownership.add_topic(topic, id);
+            for topic in response.topics.iter().filter(|topic| topic.error_code.is_none()) {
+                topic.name.iter().for_each(|name| ownership.add_topic(name, topic.topic_id));
             }
         }
         let Some((in_flight, deletions)) = self.in_flight.remove(&call) else { return Ok(()) };
@@ -180,20 +163,13 @@ impl Tap {
 /// A member's owned partitions, as reported to the group leader.
 fn claim(member: &JoinGroupResponseMember) -> Option<(String, Claim)> {
     let subscription = ConsumerProtocolSubscription::decode(member.metadata.clone()).ok()?;
-    let topics = subscription.owned_partitions.iter();
-    let parts = topics
-        .flat_map(|topic| topic.partitions.iter().map(|index| part(&topic.topic, *index)))
-        .collect();
+    let parts = named(&subscription.owned_partitions).map(|(topic, at)| part(topic, at)).collect();
     let name = member.group_instance_id.clone().unwrap_or_else(|| member.member_id.clone());
     Some((name, Claim { generation: subscription.generation_id, parts }))
 }
 
-fn topic_ids(response: &MetadataResponse) -> impl Iterator<Item = (&str, Uuid)> {
-    response
-        .topics
-        .iter()
-        .filter(|topic| topic.error_code == ErrorCode::NONE)
-        .filter_map(|topic| Some((topic.name.as_deref()?, topic.topic_id)))
+fn named(topics: &[consumer::TopicPartition]) -> impl Iterator<Item = (&str, PartitionIndex)> {
+    topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)))
 }
 
 fn heartbeat(
@@ -281,11 +257,8 @@ fn on_sync_response(
     }
     let assignment = ConsumerProtocolAssignment::decode(response.assignment.clone())
         .map_err(|bad| format!("cannot decode the assignment sent to [{identity}]: {bad}"))?;
+    let named = named(&assignment.assigned_partitions);
     if let Some(ownership) = &mut ledger.ownership {
-        let named = assignment
-            .assigned_partitions
-            .iter()
-            .flat_map(|topic| topic.partitions.iter().map(|index| (&*topic.topic, *index)));
         let assigned = ownership.resolve(named);
         let owner = identity.instance.clone().unwrap_or_else(|| identity.member.clone());
         let heartbeat = Heartbeat {
@@ -298,10 +271,7 @@ fn on_sync_response(
         };
         return ownership.on_assignment(now, &heartbeat, identity.generation, Some(&assigned));
     }
-    let topics = assignment.assigned_partitions.iter();
-    let parts = topics
-        .flat_map(|topic| topic.partitions.iter().map(|partition| part(&topic.topic, *partition)));
-    ledger.on_assignment(now, sent, identity, parts)
+    ledger.on_assignment(now, sent, identity, named.map(|(topic, index)| part(topic, index)))
 }
 
 fn commit(now: u64, request: &OffsetCommitRequest, process: u64, ledger: &mut Ledger) -> CommitId {
@@ -333,12 +303,8 @@ fn on_offset_commit_response(
             if outcome == CommitOutcome::Accepted {
                 ledger.record_coordinator(now, commit_id, node);
             }
-            ledger.on_commit_response(
-                now,
-                commit_id,
-                &part(&topic.name, result.partition_index),
-                outcome,
-            )?;
+            let part = part(&topic.name, result.partition_index);
+            ledger.on_commit_response(now, commit_id, &part, outcome)?;
         }
     }
     Ok(())
@@ -372,15 +338,9 @@ fn on_offset_fetch_response(
     }
     let is_up_to_date = ledger.is_up_to_date(node, sent);
     for topic in &response.topics {
-        for result in topic.partitions.iter().filter(|result| result.error_code == ErrorCode::NONE)
-        {
-            ledger.check_fetched(
-                now,
-                sent,
-                is_up_to_date,
-                &part(&topic.name, result.partition_index),
-                result.committed_offset.0,
-            )?;
+        for result in topic.partitions.iter().filter(|result| result.error_code.is_none()) {
+            let part = part(&topic.name, result.partition_index);
+            ledger.check_fetched(now, sent, is_up_to_date, &part, result.committed_offset.0)?;
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 //! the last leader has every acknowledged record.
 
 use super::{Cluster, ONE_IN_SYNC, broker_ids};
-use crate::workload::script::{Outcome, Script, batch_of, both, requests, require, require_ok};
+use crate::workload::script::{Outcome, batch_of, both, requests, require, require_ok};
 use bytes::Bytes;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::error::ErrorCode;
@@ -132,17 +132,6 @@ async fn elect(cluster: &Cluster) -> Outcome {
 async fn read_all(cluster: &Cluster) -> Outcome<SortedMap<Offset, Bytes>> {
     let (leader, _) = cluster.leader(cluster.entry, PARTITION).await?;
     let end = cluster.list_offset(leader, PARTITION, -1).await?;
-    let mut from = Offset::ZERO;
-    let mut values = SortedMap::new();
-    while from < end {
-        let (data, batches) = cluster.fetch(leader, Script::fetch_request(PARTITION, from)).await?;
-        require_ok("Fetch", data.error_code)?;
-        let last = batches.last().ok_or("a fetch below the high watermark is empty")?;
-        from = last.header().next_offset();
-        for batch in &batches {
-            let records = requests::records_of(batch)?.into_iter();
-            values.extend(records.map(|it| (it.offset, it.payload.value.unwrap_or_default())));
-        }
-    }
-    Ok(values)
+    let records = cluster.read(leader, PARTITION, Offset::ZERO..end).await?.into_iter();
+    Ok(records.map(|it| (it.offset, it.payload.value.unwrap_or_default())).collect())
 }

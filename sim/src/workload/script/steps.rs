@@ -19,8 +19,9 @@ use klamm_protocol::wire::api::produce::{
 };
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::batch::Compression;
-use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload, Record};
 use std::fmt::Debug;
+use std::ops::Range;
 
 /// A topic's name and a partition index.
 type Partition<'a> = (&'a str, i32);
@@ -149,6 +150,27 @@ impl Script {
         let data = requests::first_fetched(response)?;
         let (batches, _) = Batch::readable(&requests::fetched_bytes(&data));
         Ok((data, batches))
+    }
+
+    /// The records from the start of `offsets` on, at least up to its end.
+    pub(crate) async fn read(
+        &self,
+        node: u32,
+        partition: Partition<'_>,
+        offsets: Range<Offset>,
+    ) -> Outcome<Vec<Record>> {
+        let (mut next, mut records) = (offsets.start, Vec::new());
+        while next < offsets.end {
+            let (data, batches) = self.fetch(node, Self::fetch_request(partition, next)).await?;
+            require_ok("Fetch", data.error_code)?;
+            for batch in &batches {
+                records.extend(
+                    requests::records_of(batch)?.into_iter().filter(|it| it.offset >= next),
+                );
+            }
+            next = batches.last().ok_or("the log ends early")?.header().next_offset();
+        }
+        Ok(records)
     }
 
     /// With the time -1, the high watermark; with -2, the log start offset.

@@ -92,18 +92,10 @@ impl Context {
         let seed = self.seed;
         let percent = self.knobs.duplicates;
         let gate = topics_created(&self.shared);
-        let process = Supervisor::new(
-            &name,
-            Box::new(move |it| Box::pin(main(it, self.clone()))),
-            (seed, until),
-            at.to_vec(),
-            gate,
-        );
-        Box::new(Duplicator::new(
-            process,
-            percent,
-            rng::stream(seed, &format!("duplicates of {name}")),
-        ))
+        let main = Box::new(move |it| Box::pin(main(it, self.clone())) as _);
+        let process = Supervisor::new(&name, main, (seed, until), at.to_vec(), gate);
+        let rng = rng::stream(seed, &format!("duplicates of {name}"));
+        Box::new(Duplicator::new(process, percent, rng))
     }
 }
 
@@ -132,18 +124,8 @@ pub(crate) fn clients(
     let operator = contexts(1)
         .filter(|context| context.knobs.is_downgraded)
         .map(|context| downgrade::client(context, plan));
-    (FIRST..)
-        .map(ClientId)
-        .zip(
-            readers
-                .chain(writers)
-                .chain(processors)
-                .chain(watcher)
-                .chain(aborter)
-                .chain(abandoner)
-                .chain(operator),
-        )
-        .collect()
+    let all = readers.chain(writers).chain(processors).chain(watcher);
+    (FIRST..).map(ClientId).zip(all.chain(aborter).chain(abandoner).chain(operator)).collect()
 }
 
 /// The final reader, which waits until all committed records are visible.

@@ -11,9 +11,6 @@ use crate::world::process::{Consumer, Process};
 use klamm_client::consumer::{Command, Event, GroupConfig, Isolation};
 use klamm_protocol::rng::Rng;
 use klamm_protocol::topic::TopicPartition;
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 /// A reader starts again from the beginning after at most this long, so that it also reads what
@@ -52,41 +49,25 @@ impl Reader {
             if !std::mem::replace(&mut self.is_polling, true) {
                 self.consumer.send_command(Command::Poll { max_records: 500 });
             }
-            let mut event = pin!(self.consumer.event());
-            let mut timeout = pin!(it.sleep(until.saturating_sub(it.elapsed())));
-            let event = poll_fn(|cx| {
-                if timeout.as_mut().poll(cx).is_ready() {
-                    Poll::Ready(None)
-                } else {
-                    event.as_mut().poll(cx).map(Some)
-                }
-            });
-            let Some(event) = event.await else { return Some(count) };
+            let event = tokio::select! {
+                biased;
+                () = it.sleep(until.saturating_sub(it.elapsed())) => return Some(count),
+                event = self.consumer.event() => event,
+            };
             let Event::Records { records } = event else { return None };
             self.is_polling = false;
-            for (part, record) in records
-                .iter()
-                .flat_map(|(part, records)| records.iter().map(move |record| (part, record)))
-            {
-                if record
-                    .payload
-                    .key
-                    .as_ref()
-                    .is_some_and(|key| key.starts_with(mixed_client::KEY_PREFIX.as_bytes()))
+            for (part, records) in &records {
+                let is_foreign = |key: &[u8]| key.starts_with(mixed_client::KEY_PREFIX.as_bytes());
+                for record in
+                    records.iter().filter(|it| !it.payload.key.as_deref().is_some_and(is_foreign))
                 {
-                    continue;
+                    let text = String::from_utf8_lossy(
+                        record.payload.value.as_deref().unwrap_or_default(),
+                    );
+                    let (part, offset) = ((&*part.topic, part.partition), record.offset.0);
+                    context.check(|ledger| ledger.on_read(&mut self.reading, part, offset, &text));
+                    count += 1;
                 }
-                let text =
-                    String::from_utf8_lossy(record.payload.value.as_deref().unwrap_or_default());
-                context.check(|ledger| {
-                    ledger.on_read(
-                        &mut self.reading,
-                        (&part.topic, part.partition),
-                        record.offset.0,
-                        &text,
-                    )
-                });
-                count += 1;
             }
         }
     }
