@@ -133,12 +133,22 @@ pub struct WorkloadState {
 /// Shared by the clients of one run, which all run on one thread.
 pub type SharedState = Rc<RefCell<WorkloadState>>;
 
-/// A value that the clients share with the oracle. A run has one thread. The mutex keeps the public
-/// types that hold this `Send` and `Sync`.
-#[derive(Clone, Debug, Default)]
+/// A value that its clones share. A run has one thread. The mutex keeps the types that hold this
+/// `Send` and `Sync`.
+#[derive(Debug, Default)]
 pub(crate) struct Locked<T>(Arc<Mutex<T>>);
 
+impl<T> Clone for Locked<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
 impl<T> Locked<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self(Arc::new(Mutex::new(value)))
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -79,7 +79,7 @@ impl ActorAdapter {
     }
 
     fn note(&self, kind: &str, what: &impl std::hash::Hash) {
-        let mut log = self.log.lock().expect("the lock is not poisoned");
+        let mut log = self.log.lock();
         log.trace.record(self.now.at.0, self.id.0, kind, what);
     }
 }
@@ -132,7 +132,7 @@ impl Machine for ActorAdapter {
             }
             FromClient::Send { conn, call, version, request, answered } => {
                 self.note("send", &*request);
-                self.log.lock().expect("the lock is not poisoned").counts.inputs += 1;
+                self.log.lock().counts.inputs += 1;
                 let question = answered
                     .then(|| observe::oracle(|oracle| oracle.on_client_request(&request)))
                     .flatten();

@@ -6,6 +6,7 @@ use crate::check::at_rest::Resources;
 use crate::plan::security::{SASL_LISTENER, SASL_PORT, SESSION};
 use crate::plan::{CLUSTER, LOG_DIRS, nodes};
 use crate::plan::{Mistake, Plan};
+use crate::workload::Locked;
 use crate::world::disk::{Disk, FaultCounts};
 use klamm_core::broker::View;
 use klamm_net::config::given::Given;
@@ -20,8 +21,8 @@ use madsim::net::NetSim;
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -62,13 +63,13 @@ pub(super) fn idle_max(plan: &Plan) -> Option<Duration> {
 /// The machine.
 pub(super) struct Host {
     number: u32,
-    config: Mutex<Config>,
+    config: Locked<Config>,
     sizes: Sizes,
     seed: u64,
     bucket: Option<Arc<dyn Bucket>>,
-    disks: Mutex<Vec<Disk>>,
+    disks: Locked<Vec<Disk>>,
     /// The viewer of the last incarnation that started serving.
-    viewer: Mutex<Option<Viewer>>,
+    viewer: Locked<Option<Viewer>>,
     latency: Arc<Latency>,
     skew: Skew,
     wall_ms: AtomicI64,
@@ -94,12 +95,12 @@ impl Host {
         };
         Self {
             number,
-            config: Mutex::new(configure(plan, number, None)),
+            config: Locked::new(configure(plan, number, None)),
             sizes,
             seed: nodes::seed_of(plan, number),
             bucket: None,
-            disks: Mutex::new(disks),
-            viewer: Mutex::default(),
+            disks: Locked::new(disks),
+            viewer: Locked::default(),
             latency,
             skew: Skew::default(),
             wall_ms: AtomicI64::new(0),
@@ -116,18 +117,17 @@ impl Host {
 
     /// Replaces the configuration file for the next start.
     pub(super) fn reconfigure(&self, plan: &Plan, mistake: Option<Mistake>) {
-        *self.config.lock().expect("the lock is not poisoned") =
-            configure(plan, self.number, mistake);
+        *self.config.lock() = configure(plan, self.number, mistake);
     }
 
     /// The disks of the current or next incarnation.
     pub(super) fn disks(&self) -> Vec<Disk> {
-        self.disks.lock().expect("the lock is not poisoned").clone()
+        self.disks.lock().clone()
     }
 
     /// Replaces its last disks with these.
     pub(super) fn replace_disks(&self, others: Vec<Disk>) {
-        let mut disks = self.disks.lock().expect("the lock is not poisoned");
+        let mut disks = self.disks.lock();
         let kept = disks.len() - others.len();
         disks.splice(kept.., others);
     }
@@ -137,12 +137,12 @@ impl Host {
         &self,
         with: impl FnOnce(View<'_>) -> T + Send + 'static,
     ) -> Option<T> {
-        let viewer = self.viewer.lock().expect("the lock is not poisoned").clone()?;
+        let viewer = self.viewer.lock().clone()?;
         tokio::time::timeout(INSPECTION_TIMEOUT, viewer.look(with)).await.ok()?
     }
 
     pub(super) async fn resources(&self) -> Option<Resources> {
-        let viewer = self.viewer.lock().expect("the lock is not poisoned").clone()?;
+        let viewer = self.viewer.lock().clone()?;
         let mut resources =
             tokio::time::timeout(INSPECTION_TIMEOUT, viewer.look(Resources::of)).await.ok()??;
         resources.connection_counts.push(("the listeners", viewer.admitted_connections()));
@@ -153,8 +153,8 @@ impl Host {
 
     /// Releases the disks and the viewer at the end of the run.
     pub(super) fn release(&self) {
-        self.disks.lock().expect("the lock is not poisoned").clear();
-        self.viewer.lock().expect("the lock is not poisoned").take();
+        self.disks.lock().clear();
+        self.viewer.lock().take();
     }
 
     pub(super) fn fault_counts(&self) -> FaultCounts {
@@ -178,7 +178,7 @@ impl Host {
     /// After a power loss, randomly decides the fate of the data that the last incarnation left
     /// unsynced.
     pub(super) fn crash(&self, power: bool) {
-        for disk in self.disks.lock().expect("the lock is not poisoned").iter_mut() {
+        for disk in self.disks.lock().iter_mut() {
             *disk = disk.crash(power);
         }
     }
@@ -224,12 +224,12 @@ impl Host {
             }),
         };
         let mut stop = self.stop.subscribe();
-        let config = self.config.lock().expect("the lock is not poisoned").clone();
+        let config = self.config.lock().clone();
         let describe = |why| format!("{why:#}");
         let security = Security::load(&config).map_err(describe)?;
         let mut node =
             Node::start(&config, security, self.bucket.clone(), world).await.map_err(describe)?;
-        *self.viewer.lock().expect("the lock is not poisoned") = Some(node.viewer());
+        *self.viewer.lock() = Some(node.viewer());
         let stopped = tokio::select! {
             biased;
             stopped = node.stopped() => stopped,

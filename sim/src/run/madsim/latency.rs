@@ -3,6 +3,7 @@
 use super::SharedTrace;
 use super::host::{self, NodeEvent};
 use crate::cluster::latency::LatencyModel;
+use crate::workload::Locked;
 use crate::world::decisions::Decider;
 use crate::world::disk::{self, Cost};
 use klamm_sys::clock::Clock;
@@ -11,7 +12,6 @@ use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -28,8 +28,8 @@ struct Crash {
 pub(super) struct Latency {
     /// The number of the node that owns the disk.
     number: u32,
-    model: Mutex<LatencyModel>,
-    crash: Mutex<Option<Crash>>,
+    model: Locked<LatencyModel>,
+    crash: Locked<Option<Crash>>,
     clock: Clock,
     log: SharedTrace,
     sender: mpsc::UnboundedSender<NodeEvent>,
@@ -45,8 +45,8 @@ impl Latency {
     ) -> Self {
         Self {
             number,
-            model: Mutex::new(LatencyModel::new(decider, number)),
-            crash: Mutex::default(),
+            model: Locked::new(LatencyModel::new(decider, number)),
+            crash: Locked::default(),
             clock,
             log,
             sender,
@@ -55,19 +55,18 @@ impl Latency {
 
     /// Makes every operation `factor` times as slow as usual.
     pub(super) fn slow_down(&self, factor: f64) {
-        self.model.lock().expect("the lock is not poisoned").slow_down(factor);
+        self.model.lock().slow_down(factor);
     }
 
     /// Crashes the node on `machine` at a later operation, after `after` others. With `power`, the
     /// machine loses power.
     pub(super) fn arm(&self, after: u64, machine: NodeId, power: bool) {
-        *self.crash.lock().expect("the lock is not poisoned") =
-            Some(Crash { after, machine, power });
+        *self.crash.lock() = Some(Crash { after, machine, power });
     }
 
     /// Cancels the planned crash.
     pub(super) fn disarm(&self) {
-        *self.crash.lock().expect("the lock is not poisoned") = None;
+        *self.crash.lock() = None;
     }
 
     /// Ends all faults.
@@ -78,7 +77,7 @@ impl Latency {
 
     /// Counts an operation, and returns the crash that is due at it.
     fn due(&self) -> Option<Crash> {
-        let mut crash = self.crash.lock().expect("the lock is not poisoned");
+        let mut crash = self.crash.lock();
         let left = &mut crash.as_mut()?.after;
         if *left == 0 {
             return crash.take();
@@ -88,7 +87,7 @@ impl Latency {
     }
 
     fn note(&self, cost: Cost) {
-        let mut log = self.log.lock().expect("the lock is not poisoned");
+        let mut log = self.log.lock();
         log.trace.record(self.clock.now().at.0, self.number, "disk", &cost);
         log.counts.effects += 1;
     }
@@ -106,7 +105,7 @@ impl disk::Latency for Latency {
             drop(self.sender.send(NodeEvent::Crashed { node: self.number, power }));
             return Box::pin(std::future::pending());
         }
-        let nanos = self.model.lock().expect("the lock is not poisoned").duration(cost);
+        let nanos = self.model.lock().duration(cost);
         Box::pin(sleep(Duration::from_nanos(nanos)))
     }
 }

@@ -27,6 +27,7 @@ use crate::report::{Recorder, Recording, State};
 use crate::run::injection::{self, Ledger};
 use crate::run::phases::Phases;
 use crate::run::phases::tier::Exit;
+use crate::workload::Locked;
 use crate::workload::SharedState;
 use crate::workload::clients;
 use crate::world::actor::BoxedActor;
@@ -48,7 +49,7 @@ use madsim::task::NodeId;
 use snapshot::{ClusterSnapshot, NodeSnapshot};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -61,7 +62,7 @@ const RESTART_DELAY: u64 = 1_000_000;
 const PACKET_LOSS: f64 = 0.0005;
 
 /// The trace, shared by the clients, the disks and the runner.
-pub(super) type SharedTrace = Arc<Mutex<Log>>;
+pub(super) type SharedTrace = Locked<Log>;
 
 /// The trace, and counts of what is in it.
 #[derive(Debug, Default)]
@@ -327,12 +328,7 @@ impl Runner {
     }
 
     fn note(&self, node: u32, kind: &str, what: u64) {
-        self.log.lock().expect("the lock is not poisoned").trace.record(
-            self.now(),
-            node,
-            kind,
-            &what,
-        );
+        self.log.lock().trace.record(self.now(), node, kind, &what);
     }
 
     /// Records a node's state change for the report.
@@ -509,7 +505,7 @@ impl Runner {
 
     fn finish(self, notes: &notes::Notes) -> Outcome {
         let virtual_ns = self.now();
-        let log = std::mem::take(&mut *self.log.lock().expect("the lock is not poisoned"));
+        let log = std::mem::take(&mut *self.log.lock());
         let crashes = self.states.values().map(|state| state.host.incarnations() - 1).sum();
         let may_lose_unsynced = self.plan.nodes > 1
             || self.states.values().any(|state| state.host.fault_counts().has_lost());

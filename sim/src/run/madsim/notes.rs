@@ -1,12 +1,13 @@
 //! Collects the nodes' log lines for the report.
 
+use crate::workload::Locked;
 use klamm_core::broker::io::Level;
 use klamm_protocol::collections::SortedMap;
 use klamm_sys::clock::Clock;
 use madsim::plugin;
 use madsim::task::NodeId;
 use std::fmt::{Debug, Write as _};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
@@ -16,29 +17,26 @@ type Line = (u64, u32, Level, String);
 
 /// Collects the log lines of a run. Clones share the same buffer.
 #[derive(Clone, Default)]
-pub(super) struct Notes(Arc<Inner>);
-
-#[derive(Default)]
-struct Inner {
-    clock: OnceLock<Clock>,
-    nodes: Mutex<SortedMap<NodeId, u32>>,
-    lines: Mutex<Vec<Line>>,
+pub(super) struct Notes {
+    clock: Arc<OnceLock<Clock>>,
+    nodes: Locked<SortedMap<NodeId, u32>>,
+    lines: Locked<Vec<Line>>,
 }
 
 impl Notes {
     /// Sets the clock that timestamps the lines. Nothing is logged before this call.
     pub(super) fn begin(&self, clock: Clock) {
-        self.0.clock.set(clock).expect("a run begins once");
+        self.clock.set(clock).expect("a run begins once");
     }
 
     /// Attributes this machine's lines to a node.
     pub(super) fn add_machine(&self, machine: NodeId, node: u32) {
-        self.0.nodes.lock().expect("the lock is not poisoned").insert(machine, node);
+        self.nodes.lock().insert(machine, node);
     }
 
     /// The lines so far.
     pub(super) fn take(&self) -> Vec<Line> {
-        std::mem::take(&mut *self.0.lines.lock().expect("the lock is not poisoned"))
+        std::mem::take(&mut *self.lines.lock())
     }
 }
 
@@ -50,11 +48,9 @@ impl Subscriber for Notes {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let Some(clock) = self.0.clock.get() else { return };
+        let Some(clock) = self.clock.get() else { return };
         // Ignore the log lines of clients.
-        let Some(node) =
-            self.0.nodes.lock().expect("the lock is not poisoned").get(&plugin::node()).copied()
-        else {
+        let Some(node) = self.nodes.lock().get(&plugin::node()).copied() else {
             return;
         };
         let level = match *event.metadata().level() {
@@ -64,12 +60,7 @@ impl Subscriber for Notes {
         };
         let mut text = Text::default();
         event.record(&mut text);
-        self.0.lines.lock().expect("the lock is not poisoned").push((
-            clock.now().at.0,
-            node,
-            level,
-            text.0,
-        ));
+        self.lines.lock().push((clock.now().at.0, node, level, text.0));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

@@ -2,11 +2,10 @@
 //! each key must survive, a tombstone for as long as required, and every record at its offset. A
 //! segment replacement must leave either all old segments or the complete new one.
 
-use super::node::{LOG, Node, clean, create, load, terms};
+use super::node::{ALL, LOG, Node, clean, create, load, next_sequence, producers, terms};
 use bytes::Bytes;
 use klamm_log::log::Recovered;
 use klamm_log::log::clean::CleanOptions;
-use klamm_log::log::producers::Producers;
 use klamm_log::store::Cleaned;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
@@ -18,7 +17,6 @@ use klamm_store::Options;
 use rand::RngExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-const ALL: Offset = Offset(i64::MAX);
 const RETENTION: i64 = 300;
 const OPTIONS: Options = Options {
     index_interval_bytes: 150,
@@ -210,12 +208,6 @@ impl World {
         Ok(())
     }
 
-    fn producers(&self) -> Producers {
-        let mut producers = Producers::default();
-        self.history.values().for_each(|batch| producers.replay(batch.header()));
-        producers
-    }
-
     /// Compacts the log, for at most this many disk completions.
     fn clean(&mut self, completions: u64) -> Result<(), String> {
         self.time += self.rng.random_range(0..RETENTION);
@@ -291,17 +283,10 @@ impl World {
         self.dirty = recovered.cleaned;
         self.history.split_off(&self.end);
         self.active = recovered.segments.last().ok_or("no segment")?.base.0;
-        let last = self
-            .producers()
-            .get(ProducerId(1))
-            .and_then(|producer| producer.batches.back().map(|batch| batch.last_sequence));
-        self.sequence = last.map_or(0, |last| last.plus(1).0);
-        if recovered.producers != self.producers() {
-            return Err(format!(
-                "producers {:?} instead of {:?}",
-                recovered.producers,
-                self.producers()
-            ));
+        self.sequence = next_sequence(&self.history);
+        let expected = producers(&self.history);
+        if recovered.producers != expected {
+            return Err(format!("producers {:?} instead of {expected:?}", recovered.producers));
         }
         Ok(())
     }
@@ -383,20 +368,7 @@ impl World {
         for _ in 0..3 {
             let time = Timestamp(self.rng.random_range(1000..=self.time + 1));
             let from = Offset(self.rng.random_range(0..=self.end));
-            let expected = read
-                .range(from.0..)
-                .map(|(_, record)| record)
-                .find(|record| record.timestamp >= time);
-            let Stored::Found(found) =
-                self.execute(StoreOp::FindTime { log: LOG, time, from, until: ALL })?
-            else {
-                return Err("a search failed".to_owned());
-            };
-            if found.map(|found| (found.offset, found.time))
-                != expected.map(|record| (record.offset, record.timestamp))
-            {
-                return Err(format!("{time:?} from {from} is found at {found:?}"));
-            }
+            self.node.check_search(LOG, time, from, read.values().cloned())?;
         }
         Ok(())
     }

@@ -1,10 +1,9 @@
 //! Random operations on a few logs, with crashes at any disk completion, against a model of what
 //! must and what may be there afterwards.
 
-use super::node::{DIR, Node, save, segment};
+use super::node::{ALL, DIR, Node, next_sequence, producers, save, segment};
 use bytes::Bytes;
 use klamm_log::log::epochs::Epochs;
-use klamm_log::log::producers::Producers;
 use klamm_log::log::segments::Segment;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::StoreFault;
@@ -21,7 +20,6 @@ use klamm_store::{JOURNAL_FILES, Options};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 
-const ALL: Offset = Offset(i64::MAX);
 /// Small, so that indexes have entries and files are closed and opened again.
 const OPTIONS: Options = Options {
     index_interval_bytes: 150,
@@ -507,20 +505,11 @@ impl World {
             let some = there[self.rng.random_range(0..there.len())];
             let time = Timestamp(some.header().max_timestamp.0 + self.rng.random_range(-2..3));
             let from = Offset(self.rng.random_range(log.start..log.end));
-            let search = StoreOp::FindTime { log: log.id, time, from, until: ALL };
-            let Ok(Stored::Found(found)) = self.node.try_run(search) else {
-                return Err("a search failed".into());
-            };
             let records =
                 there.iter().flat_map(|batch| Records::of(batch, 1 << 20).expect("readable"));
-            let expected = records
-                .map(|record| record.expect("readable"))
-                .find(|record| record.offset >= from && record.timestamp >= time);
-            if found.map(|found| (found.offset, found.time))
-                != expected.map(|record| (record.offset, record.timestamp))
-            {
-                return Err(format!("{}: {time:?} from {from} is found at {found:?}", log.name));
-            }
+            let records = records.map(|record| record.expect("readable"));
+            let found = self.node.check_search(log.id, time, from, records);
+            found.map_err(|what| format!("{}: {what}", log.name))?;
         }
         Ok(())
     }
@@ -599,20 +588,6 @@ fn next_batch(log: &mut Model, records: i32, bytes: usize, time: i64, idempotent
         log.sequence += records;
     }
     builder.finish(producer).stamp(Offset(log.end), LeaderEpoch(log.epoch))
-}
-
-fn producers(batches: &BTreeMap<i64, Batch>) -> Producers {
-    let mut producers = Producers::default();
-    batches.values().for_each(|batch| producers.replay(batch.header()));
-    producers
-}
-
-fn next_sequence(batches: &BTreeMap<i64, Batch>) -> i32 {
-    let producers = producers(batches);
-    producers
-        .get(ProducerId(1))
-        .and_then(|producer| producer.batches.back())
-        .map_or(0, |last| last.last_sequence.plus(1).0)
 }
 
 fn epochs(batches: &BTreeMap<i64, Batch>) -> Epochs {

@@ -3,20 +3,22 @@
 use super::latency::Slow;
 use bytes::Bytes;
 use klamm_log::log::clean::CleanOptions;
+use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
 use klamm_log::store::{Outcome, StoreFault, StoreOp, Stored};
-use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, Ticket, Uuid};
+use klamm_protocol::id::{BrokerId, DirId, LogId, Offset, ProducerId, Ticket, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::{Batch, Compression};
-use klamm_protocol::wire::record::{BatchBuilder, Payload};
+use klamm_protocol::wire::record::{BatchBuilder, Payload, Record};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::{Disk, Latency};
 use klamm_store::repair::Directory;
 use klamm_store::{Identity, MetaProperties, OpenError, Opened, Options, Store, contract};
 use klamm_sys::fs::{AnyFs, File as _, Fs as _, Open};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
+pub(crate) const ALL: Offset = Offset(i64::MAX);
 pub(crate) const DIR: DirId = DirId(0);
 /// The id that recovery assigns to the first log.
 pub(crate) const LOG: LogId = LogId(0);
@@ -130,6 +132,22 @@ impl Node {
         self.try_run(op).expect("the operation succeeds")
     }
 
+    /// A search by time must find the first of `records` that matches.
+    pub(crate) fn check_search(
+        &mut self,
+        log: LogId,
+        time: Timestamp,
+        from: Offset,
+        mut records: impl Iterator<Item = Record>,
+    ) -> Result<(), String> {
+        let expected = records.find(|it| it.offset >= from && it.timestamp >= time);
+        let expected = expected.map(|it| (it.offset, it.timestamp));
+        match self.try_run(StoreOp::FindTime { log, time, from, until: ALL }) {
+            Ok(Stored::Found(found)) if found.map(|it| (it.offset, it.time)) == expected => Ok(()),
+            other => Err(format!("the search for {time:?} from {from} ends with {other:?}")),
+        }
+    }
+
     /// Submits all operations at once. All must succeed.
     pub(crate) fn run_all(&mut self, ops: impl IntoIterator<Item = StoreOp>) {
         for _ in 0..ops.into_iter().map(|op| self.submit(op)).count() {
@@ -168,6 +186,19 @@ impl Node {
     pub(crate) fn lock(&self) -> Directory {
         self.slow.block_on(Directory::lock(self.fs())).expect("the node is down")
     }
+}
+
+pub(crate) fn producers(batches: &BTreeMap<i64, Batch>) -> Producers {
+    let mut producers = Producers::default();
+    batches.values().for_each(|batch| producers.replay(batch.header()));
+    producers
+}
+
+/// The sequence number of producer 1 after `batches`.
+pub(crate) fn next_sequence(batches: &BTreeMap<i64, Batch>) -> i32 {
+    let producers = producers(batches);
+    let last = producers.get(ProducerId(1)).and_then(|producer| producer.batches.back());
+    last.map_or(0, |last| last.last_sequence.plus(1).0)
 }
 
 pub(crate) fn segment(base: i64) -> String {
