@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, NODES, Name, TIMEOUT};
 use super::ledger::{Consumer, Expectation, Ledger};
+use super::scenario::Scenario;
 use super::targets::{Flip, Target};
 use crate::workload::script::requests::{self, BROKER, TOPIC};
 use crate::workload::script::{
@@ -90,15 +91,17 @@ enum Producer {
     Filler,
 }
 
+#[derive(Default)]
 pub(super) struct Clients {
-    producers: [Identity; 3],
+    /// Indexed by [`Producer`].
+    producers: Vec<Identity>,
     records: u32,
     rounds: i64,
 }
 
-impl Clients {
-    /// Creates the topics.
-    pub(super) fn new(cluster: &mut Cluster, cases: &[Case]) -> Outcome<Self> {
+impl Scenario {
+    pub(super) fn create_topics_and_producers(&mut self) -> Outcome {
+        let Self { cluster, cases, clients, .. } = self;
         let assignment = |case: &Case| CreatableReplicaAssignment {
             partition_index: PartitionIndex(case.name.1),
             broker_ids: [case.preferred_leader, VICTIM + INTACT - case.preferred_leader, LAGGING]
@@ -122,64 +125,54 @@ impl Clients {
                 it.client(async move |script| script.coordinator(INTACT, key_type, "any").await)
             })?;
         }
-        let mut init = |id: Option<&str>| {
+        for id in [None, Some(TRANSACTIONAL_ID), None] {
             let request = InitProducerIdRequest {
                 transactional_id: id.map(Into::into),
                 transaction_timeout_ms: 600_000,
                 ..Default::default()
             };
             let it = cluster.call_leader_of(TRANSACTIONS_TOPIC, request)?;
-            Outcome::Ok(Identity {
-                id: it.producer_id,
-                epoch: it.producer_epoch,
-                sequence: Sequence(0),
-            })
-        };
-        Ok(Self {
-            producers: [init(None)?, init(Some(TRANSACTIONAL_ID))?, init(None)?],
-            records: 0,
-            rounds: 0,
-        })
+            let (id, epoch) = (it.producer_id, it.producer_epoch);
+            clients.producers.push(Identity { id, epoch, sequence: Sequence(0) });
+        }
+        Ok(())
     }
 
     /// Writes a record of this age that has a segment to itself.
-    pub(super) fn fill_segment(
-        &mut self,
-        cluster: &mut Cluster,
-        cases: &mut [Case],
-        age_ms: i64,
-    ) -> Outcome {
-        let payload = self.payload(&format!("filler-{}", self.records), SEGMENT_BYTES - 100);
+    pub(super) fn fill_segment(&mut self, age_ms: i64) -> Outcome {
+        let payload =
+            self.payload(&format!("filler-{}", self.clients.records), SEGMENT_BYTES - 100);
         let expectation = if age_ms > 0 { Expectation::Expired } else { Expectation::Kept };
-        self.produce(cluster, cases, Producer::Filler, &[payload], age_ms, expectation)
+        self.produce(Producer::Filler, &[payload], age_ms, expectation)
     }
 
     /// Writes a batch that compaction shortens and one that it removes. Then it overwrites the new
     /// key in a transaction that aborts.
-    pub(super) fn write_round(&mut self, cluster: &mut Cluster, cases: &mut [Case]) -> Outcome {
-        let (round, key) = (self.rounds, &*format!("key-{}", self.rounds));
+    pub(super) fn write_round(&mut self) -> Outcome {
+        let (round, key) = (self.clients.rounds, &*format!("key-{}", self.clients.rounds));
         let transactor = self.transactor();
-        let added = cases.iter().filter(|case| case.topic.is_transactional).map(|case| case.name);
+        let added =
+            self.cases.iter().filter(|case| case.topic.is_transactional).map(|case| case.name);
         let add = transactor.add_request(added.collect::<BTreeSet<_>>());
-        cluster.call_leader_of(TRANSACTIONS_TOPIC, add.clone())?;
+        self.cluster.call_leader_of(TRANSACTIONS_TOPIC, add.clone())?;
         for keys in [[key, "hot"], ["hot", "hot"]] {
-            self.write(cluster, cases, Producer::Idempotent, keys, Expectation::Kept)?;
-            self.write(cluster, cases, Producer::Transactional, keys, Expectation::Kept)?;
+            self.write(Producer::Idempotent, keys, Expectation::Kept)?;
+            self.write(Producer::Transactional, keys, Expectation::Kept)?;
         }
-        cluster.call_leader_of(TRANSACTIONS_TOPIC, transactor.end_request(true))?;
-        cluster.call_leader_of(TRANSACTIONS_TOPIC, add)?;
+        self.cluster.call_leader_of(TRANSACTIONS_TOPIC, transactor.end_request(true))?;
+        self.cluster.call_leader_of(TRANSACTIONS_TOPIC, add)?;
         let keys = [key, "aborted"];
-        self.write(cluster, cases, Producer::Transactional, keys, Expectation::Aborted)?;
-        cluster.call_leader_of(TRANSACTIONS_TOPIC, transactor.end_request(false))?;
-        self.rounds += 1;
+        self.write(Producer::Transactional, keys, Expectation::Aborted)?;
+        self.cluster.call_leader_of(TRANSACTIONS_TOPIC, transactor.end_request(false))?;
+        self.clients.rounds += 1;
         let commit = commit_request(&round.to_string(), ("", -1), "plain", round);
-        cluster.call_leader_of(OFFSETS_TOPIC, commit).map(drop)
+        self.cluster.call_leader_of(OFFSETS_TOPIC, commit).map(drop)
     }
 
     /// Each round has committed an offset for a group of its own.
-    pub(super) fn check_group_offsets(&self, cluster: &mut Cluster) -> Outcome {
-        (0..self.rounds).try_for_each(|round| {
-            cluster.retry(TIMEOUT, |cluster| {
+    pub(super) fn check_group_offsets(&mut self) -> Outcome {
+        (0..self.clients.rounds).try_for_each(|round| {
+            self.cluster.retry(TIMEOUT, |cluster| {
                 let node = cluster.coordinator(OFFSETS_TOPIC)?;
                 let fetch =
                     async move |it: Script| it.committed(node, &round.to_string(), "plain").await;
@@ -189,56 +182,47 @@ impl Clients {
     }
 
     fn payload(&mut self, key: &str, bytes: usize) -> Payload {
-        self.records += 1;
+        self.clients.records += 1;
         Payload {
             key: Some(key.to_owned().into()),
-            value: Some(format!("{:bytes$}", self.records).into()),
+            value: Some(format!("{:bytes$}", self.clients.records).into()),
             headers: Vec::new(),
         }
     }
 
-    fn write(
-        &mut self,
-        cluster: &mut Cluster,
-        cases: &mut [Case],
-        producer: Producer,
-        keys: [&str; 2],
-        expectation: Expectation,
-    ) -> Outcome {
+    fn write(&mut self, producer: Producer, keys: [&str; 2], expectation: Expectation) -> Outcome {
         let payloads = keys
             .map(|key| self.payload(key, if producer == Producer::Transactional { 4 } else { 30 }));
-        self.produce(cluster, cases, producer, &payloads, 0, expectation)
+        self.produce(producer, &payloads, 0, expectation)
     }
 
     fn produce(
         &mut self,
-        cluster: &mut Cluster,
-        cases: &mut [Case],
         producer: Producer,
         payloads: &[Payload],
         age_ms: i64,
         expectation: Expectation,
     ) -> Outcome {
         let is_transactional = producer == Producer::Transactional;
-        let mut cases: Vec<_> = cases
+        let mut cases: Vec<_> = self
+            .cases
             .iter_mut()
             .filter(|it| {
                 producer == Producer::Filler || it.topic.is_transactional == is_transactional
             })
             .collect();
-        let time = Timestamp(
-            cluster.client(async |script| Ok(script.wall()))?.0 + DATED_AHEAD_MS - age_ms,
-        );
+        let now = self.cluster.client(async |script| Ok(script.wall()))?;
+        let time = Timestamp(now.0 + DATED_AHEAD_MS - age_ms);
         let mut builder = BatchBuilder::new(Compression::None, None);
         payloads.iter().for_each(|payload| builder.push(time, payload));
-        let producer = &mut self.producers[producer as usize];
+        let producer = &mut self.clients.producers[producer as usize];
         let batch = if is_transactional {
             builder.finish_transactional(*producer)
         } else {
             builder.finish(*producer)
         };
         producer.sequence.0 += batch.header().records;
-        cluster.retry(TIMEOUT, |cluster| {
+        self.cluster.retry(TIMEOUT, |cluster| {
             produce_to_leaders(cluster, &mut cases, &batch, |case, node, base_offset| {
                 for (delta, payload) in (0..).zip(payloads) {
                     let (offset, is_compacted) = (base_offset.plus(delta), case.topic.is_compacted);
@@ -249,8 +233,60 @@ impl Clients {
         })
     }
 
+    /// Consumes each partition from one replica, for as long as that makes progress.
+    pub(super) fn consume_all(&mut self, node: u32, max_bytes: i32, phase: &str) -> Vec<Consumer> {
+        let Self { cluster, cases, .. } = self;
+        let mut consumers: Vec<Consumer> = cases.iter().map(|_| Consumer::default()).collect();
+        let mut active = SortedSet::new();
+        for (at, case) in cases.iter_mut().enumerate() {
+            let Some(start) =
+                cluster.replica(node, case.name).and_then(Partition::open_log).map(Log::start)
+            else {
+                continue;
+            };
+            consumers[at].skip_to(&case.ledger, start).unwrap_or_else(|what| {
+                case.fail(node, format!("{phase}: {what}, the log's start"))
+            });
+            active.insert(at);
+        }
+        while !active.is_empty() {
+            let fetch =
+                |at: usize| Script::fetch_request(cases[at].name, consumers[at].position).topics;
+            let mut topics: Vec<_> =
+                std::mem::take(&mut active).into_iter().flat_map(fetch).collect();
+            topics.iter_mut().for_each(|topic| topic.partitions[0].partition_max_bytes = max_bytes);
+            let response = cluster.call(
+                node,
+                FetchRequest {
+                    isolation_level: 1,
+                    max_bytes: i32::MAX,
+                    topics,
+                    ..Default::default()
+                },
+            );
+            for topic in response.into_iter().flat_map(|response| response.responses) {
+                for data in topic.partitions {
+                    let at = cases
+                        .iter()
+                        .position(|case| case.name == (&topic.topic, data.partition_index.0))
+                        .expect("it was requested");
+                    let before = consumers[at].position;
+                    match consumers[at].consume(&cases[at].ledger, &data) {
+                        Ok(()) => active.extend(
+                            (before.plus(1)..cases[at].ledger.end())
+                                .contains(&consumers[at].position)
+                                .then_some(at),
+                        ),
+                        Err(what) => cases[at].fail(node, format!("{phase}: {what}")),
+                    }
+                }
+            }
+        }
+        consumers
+    }
+
     fn transactor(&self) -> Transactor {
-        let Identity { id, epoch, .. } = self.producers[Producer::Transactional as usize];
+        let Identity { id, epoch, .. } = self.clients.producers[Producer::Transactional as usize];
         Transactor::new(TRANSACTIONAL_ID, (id, epoch))
     }
 }
@@ -288,57 +324,6 @@ fn produce_to_leaders(
     pending
         .first()
         .map_or(Ok(()), |case| Err(format!("cannot produce to {:?}: {errors:?}", case.name)))
-}
-
-/// Consumes each partition from one replica, for as long as that makes progress.
-pub(super) fn consume(
-    cluster: &mut Cluster,
-    cases: &mut [Case],
-    node: u32,
-    max_bytes: i32,
-    phase: &str,
-) -> Vec<Consumer> {
-    let mut consumers: Vec<Consumer> = cases.iter().map(|_| Consumer::default()).collect();
-    let mut active = SortedSet::new();
-    for (at, case) in cases.iter_mut().enumerate() {
-        let Some(start) =
-            cluster.replica(node, case.name).and_then(Partition::open_log).map(Log::start)
-        else {
-            continue;
-        };
-        consumers[at]
-            .skip_to(&case.ledger, start)
-            .unwrap_or_else(|what| case.fail(node, format!("{phase}: {what}, the log's start")));
-        active.insert(at);
-    }
-    while !active.is_empty() {
-        let fetch =
-            |at: usize| Script::fetch_request(cases[at].name, consumers[at].position).topics;
-        let mut topics: Vec<_> = std::mem::take(&mut active).into_iter().flat_map(fetch).collect();
-        topics.iter_mut().for_each(|topic| topic.partitions[0].partition_max_bytes = max_bytes);
-        let response = cluster.call(
-            node,
-            FetchRequest { isolation_level: 1, max_bytes: i32::MAX, topics, ..Default::default() },
-        );
-        for topic in response.into_iter().flat_map(|response| response.responses) {
-            for data in topic.partitions {
-                let at = cases
-                    .iter()
-                    .position(|case| case.name == (&topic.topic, data.partition_index.0))
-                    .expect("it was requested");
-                let before = consumers[at].position;
-                match consumers[at].consume(&cases[at].ledger, &data) {
-                    Ok(()) => active.extend(
-                        (before.plus(1)..cases[at].ledger.end())
-                            .contains(&consumers[at].position)
-                            .then_some(at),
-                    ),
-                    Err(what) => cases[at].fail(node, format!("{phase}: {what}")),
-                }
-            }
-        }
-    }
-    consumers
 }
 
 pub(super) fn configure_topics(cluster: &mut Cluster, key: &str, value: i64) -> Outcome {

@@ -4,14 +4,14 @@ use crate::check::Oracle;
 use crate::cluster::latency::MeshLatency;
 use crate::cluster::mesh::{Mesh, NetworkConfig, Step};
 use crate::cluster::node::{Node, Spec};
-use crate::plan::{CLUSTER, LOG_DIRS, controller_endpoint, nodes};
-use crate::run::wait_for;
+use crate::plan::{CLUSTER, controller_endpoint, nodes};
+use crate::run::mesh::{endpoint, log_dirs, wait_for};
 use crate::workload::SharedState;
 use crate::workload::script::{Api, Outcome, Script, ScriptActor};
 use crate::world::actor::ClientId;
 use crate::world::decisions::Decider;
 use crate::world::disk::Disk;
-use klamm_config::{BrokerConfig, Durability, Endpoint, LogDir};
+use klamm_config::{BrokerConfig, Durability};
 use klamm_core::broker::{Broker, Config, View};
 use klamm_log::partition::Partition;
 use klamm_metadata::controller::Image;
@@ -113,10 +113,7 @@ impl Cluster {
             let file = disk.content(MetaProperties::FILE)?;
             Some(MetaProperties::decode(str::from_utf8(&file).ok()?).ok()?.directory)
         };
-        let dirs = LOG_DIRS.iter().zip(disks).map(|(path, disk)| LogDir {
-            path: (*path).to_owned(),
-            id: id(disk).unwrap_or(Uuid::ZERO),
-        });
+        let dirs = log_dirs(disks.iter().map(|disk| id(disk).unwrap_or(Uuid::ZERO)));
         let scrubber = ("log.scrub.max.bytes.per.second", &*self.scrub_rate.to_string());
         let fixed = PROPERTIES
             .iter()
@@ -125,20 +122,10 @@ impl Cluster {
             .chain([scrubber])
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
-        let endpoint = Endpoint {
-            name: "PLAINTEXT".to_owned(),
-            host: format!("node-{node}"),
-            port: 9092,
-            security: 0,
-        };
-        let mut broker = BrokerConfig::new(
-            BrokerId(node.cast_signed()),
-            CLUSTER,
-            vec![endpoint],
-            dirs.collect(),
-            fixed,
-        )
-        .expect("valid properties");
+        let clients = vec![endpoint(node, "PLAINTEXT", 9092)];
+        let mut broker =
+            BrokerConfig::new(BrokerId(node.cast_signed()), CLUSTER, clients, dirs, fixed)
+                .expect("valid properties");
         broker.controllers = vec![controller_endpoint(node)];
         Spec {
             // The cache holds only a few batches, so reads go to the disk.

@@ -12,7 +12,7 @@ mod scenario;
 mod targets;
 
 use crate::random::Random as _;
-use clients::{Case, INTACT, TOPICS, Topic, VICTIM};
+use clients::{Case, Clients, INTACT, TOPICS, Topic, VICTIM};
 use cluster::Cluster;
 use klamm_protocol::rng;
 use scenario::{FirstUser, Scenario, State};
@@ -140,6 +140,7 @@ impl Trial {
         let shared = self.shared.clone();
         let mut scenario = Scenario {
             cluster: Cluster::new(rng.random()),
+            clients: Clients::default(),
             cases,
             state: self.state,
             first: self.first,

@@ -1,7 +1,7 @@
 //! One cluster's scenario: the first write, the damage, and the comparison of all replicas.
 
 use super::clients::{
-    Case, Clients, HOUR_MS, INTACT, LAGGING, VICTIM, configure_topics, consume, throttle_moves,
+    Case, Clients, HOUR_MS, INTACT, LAGGING, VICTIM, configure_topics, throttle_moves,
 };
 use super::cluster::{Cluster, NODES, TIMEOUT};
 use super::targets::{Exists, Flip, Target, is_known, kind_of};
@@ -55,6 +55,7 @@ pub(super) enum FirstUser {
 pub(super) struct Scenario {
     pub(super) first: FirstUser,
     pub(super) cluster: Cluster,
+    pub(super) clients: Clients,
     pub(super) cases: Vec<Case>,
     pub(super) state: State,
     /// A file that belongs to the node, or a file in each internal log.
@@ -65,7 +66,7 @@ pub(super) struct Scenario {
 
 impl Scenario {
     pub(super) fn run(&mut self) -> Outcome {
-        let mut clients = self.prepare()?;
+        self.prepare()?;
         self.damage()?;
         if self.first == FirstUser::UncleanFollower {
             self.follow_sole_leader()?;
@@ -73,7 +74,7 @@ impl Scenario {
             self.use_damaged_replicas()?;
         }
         self.scrub()?;
-        self.verify(&mut clients)?;
+        self.verify()?;
         self.check_reports()
     }
 
@@ -83,13 +84,13 @@ impl Scenario {
 
     /// Leaves logs with a deleted part, a compacted part, a dirty part and several leader epochs,
     /// most of which one follower lacks.
-    fn prepare(&mut self) -> Outcome<Clients> {
+    fn prepare(&mut self) -> Outcome {
         self.await_serving(&NODES)?;
-        let mut clients = Clients::new(&mut self.cluster, &self.cases)?;
+        self.create_topics_and_producers()?;
         for age_ms in [4 * HOUR_MS, 2 * HOUR_MS] {
-            clients.fill_segment(&mut self.cluster, &mut self.cases, age_ms)?;
+            self.fill_segment(age_ms)?;
         }
-        clients.write_round(&mut self.cluster, &mut self.cases)?;
+        self.write_round()?;
         let leader = self.cases[0].preferred_leader;
         self.cluster.stop(leader)?;
         self.cluster.start(leader);
@@ -100,14 +101,14 @@ impl Scenario {
         self.cluster.stop(LAGGING)?;
         // Compaction keeps the last five batches of a producer in the sealed segments, so fewer
         // rounds would leave no gap.
-        (0..4).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
+        (0..4).try_for_each(|_| self.write_round())?;
         self.delete_first_record()?;
         configure_topics(&mut self.cluster, COMPACTION_LAG, 0)?;
         self.require("the first cleanup", &[VICTIM, INTACT], |cluster, node, case| {
             is_cleaned_up(cluster, node, case, Offset(1))
         });
         configure_topics(&mut self.cluster, COMPACTION_LAG, 24 * HOUR_MS)?;
-        (0..3).try_for_each(|_| clients.write_round(&mut self.cluster, &mut self.cases))?;
+        (0..3).try_for_each(|_| self.write_round())?;
         // Checkpoint files are written once a second.
         self.cluster.sleep(Duration::from_secs(2));
         self.require("dirty segments and the planned role", &[VICTIM], |cluster, node, case| {
@@ -115,7 +116,7 @@ impl Scenario {
                 && log(cluster, node, case)
                     .is_some_and(|log| log.cleaned() < log.segments().active().base)
         });
-        Ok(clients)
+        Ok(())
     }
 
     fn damage(&mut self) -> Outcome {
@@ -323,7 +324,7 @@ impl Scenario {
         self.await_serving(&[LAGGING])?;
         self.wait(TIMEOUT / 2, &[LAGGING], is_in_sync);
         let phase = "after following the sole leader";
-        let consumers = consume(&mut self.cluster, &mut self.cases, LAGGING, WHOLE_LOG, phase);
+        let consumers = self.consume_all(LAGGING, WHOLE_LOG, phase);
         for (case, mut consumer) in self.cases.iter_mut().zip(consumers) {
             consumer
                 .skip_to(&case.ledger, case.lagging_end)
@@ -373,18 +374,15 @@ impl Scenario {
         self.elect_preferred_leaders()
     }
 
-    fn verify(&mut self, clients: &mut Clients) -> Outcome {
-        let written = clients.write_round(&mut self.cluster, &mut self.cases);
-        let written =
-            written.and_then(|()| clients.fill_segment(&mut self.cluster, &mut self.cases, 0));
+    fn verify(&mut self) -> Outcome {
+        let written = self.write_round().and_then(|()| self.fill_segment(0));
         self.require("a leader change", &[VICTIM], |_, _, case| case.leaders.len() > 1);
         self.require("the catch-up", &NODES, is_in_sync);
         self.require("retention and compaction", &NODES, |cluster, node, case| {
             is_cleaned_up(cluster, node, case, FIRST_FRESH)
         });
         for node in NODES {
-            let consumers =
-                consume(&mut self.cluster, &mut self.cases, node, WHOLE_LOG, "at the end");
+            let consumers = self.consume_all(node, WHOLE_LOG, "at the end");
             for (case, consumer) in self.cases.iter_mut().zip(consumers) {
                 if consumer.position < case.ledger.end() {
                     case.fail(
@@ -400,7 +398,7 @@ impl Scenario {
             }
         }
         written?;
-        clients.check_group_offsets(&mut self.cluster)?;
+        self.check_group_offsets()?;
         self.cluster.retry(TIMEOUT, |cluster| {
             NODES.into_iter().try_for_each(|node| {
                 let in_sync = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC]
@@ -441,7 +439,7 @@ impl Scenario {
     /// Small fetches start in the middle of segments, and so depend on the indexes.
     fn consume(&mut self, node: u32, phase: &str) {
         let max_bytes = if self.rng.random_bool(0.5) { 250 } else { WHOLE_LOG };
-        consume(&mut self.cluster, &mut self.cases, node, max_bytes, phase);
+        self.consume_all(node, max_bytes, phase);
     }
 
     fn elect_preferred_leaders(&mut self) -> Outcome {

@@ -471,27 +471,17 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
             if is_broker { "broker" } else { "controller" }.to_owned(),
         );
     }
-    let endpoint = |name: &str, port| Endpoint {
-        name: name.to_owned(),
-        host: format!("node-{node}"),
-        port,
-        security: 0,
-    };
-    let dirs = LOG_DIRS
-        .into_iter()
-        .zip(directories)
-        .map(|(path, id)| LogDir { path: path.to_owned(), id: *id })
-        .collect();
     let sasl =
-        plan.security.map(|_| Endpoint { security: 2, ..endpoint(SASL_LISTENER, SASL_PORT) });
+        plan.security.map(|_| Endpoint { security: 2, ..endpoint(node, SASL_LISTENER, SASL_PORT) });
     let clients = if is_broker {
-        [endpoint("PLAINTEXT", 9092)].into_iter().chain(sasl).collect()
+        [endpoint(node, "PLAINTEXT", 9092)].into_iter().chain(sasl).collect()
     } else {
         Vec::new()
     };
     let id = BrokerId(node as i32);
-    let mut broker = BrokerConfig::new(id, CLUSTER, clients, dirs, fixed)
-        .expect("the generated properties are valid");
+    let mut broker =
+        BrokerConfig::new(id, CLUSTER, clients, log_dirs(directories.iter().copied()), fixed)
+            .expect("the generated properties are valid");
     broker.unadvertised.extend(broker.endpoints.get(1).map(|sasl| sasl.name.clone()));
     if plan.nodes > 1 && plan.voters().any(|voter| voter == node) {
         broker.controllers = vec![controller_endpoint(node)];
@@ -506,6 +496,14 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
         options: nodes::store_options(plan),
         seed: nodes::seed_of(plan, node),
     }
+}
+
+pub(super) fn endpoint(node: u32, name: &str, port: u16) -> Endpoint {
+    Endpoint { name: name.to_owned(), port, ..controller_endpoint(node) }
+}
+
+pub(super) fn log_dirs(ids: impl Iterator<Item = Uuid>) -> Vec<LogDir> {
+    LOG_DIRS.iter().zip(ids).map(|(path, id)| LogDir { path: (*path).to_owned(), id }).collect()
 }
 
 /// Runs disk operations without advancing time.
