@@ -20,6 +20,7 @@ mod sealing;
 mod takeover;
 mod upgrade;
 
+use klamm_protocol::passes;
 use klamm_protocol::probe::{Mutation, activate};
 use klamm_sim::world::decisions::Decider;
 use klamm_sim::world::disk::Disk;

@@ -2,7 +2,7 @@
 //! each key must survive, a tombstone for as long as required, and every record at its offset. A
 //! segment replacement must leave either all old segments or the complete new one.
 
-use super::node::{ALL, LOG, Node, clean, create, load, next_sequence, producers, terms};
+use super::node::{ALL, LOG, Node, clean, create, load, next_sequence, producers};
 use bytes::Bytes;
 use klamm_log::log::Recovered;
 use klamm_log::log::clean::CleanOptions;

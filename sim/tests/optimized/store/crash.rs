@@ -1,7 +1,7 @@
 //! Random operations on a few logs, with crashes at any disk completion, against a model of what
 //! must and what may be there afterwards.
 
-use super::node::{ALL, DIR, Node, next_sequence, producers, save, segment};
+use super::node::{ALL, DIR, Node, next_sequence, producers, save};
 use bytes::Bytes;
 use klamm_log::log::epochs::Epochs;
 use klamm_log::log::segments::Segment;

@@ -94,7 +94,7 @@ impl Node {
         let Stored::Cleaned(cleaned) = self.run(clean(LOG, Offset(0), until, terms())) else {
             panic!("not the result of a compaction")
         };
-        cleaned
+        *cleaned
     }
 
     /// Looks up each batch by offset and by time. Asserts that no result is wrong, and returns

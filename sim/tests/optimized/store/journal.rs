@@ -6,6 +6,7 @@ use bytes::Bytes;
 use klamm_log::store::StoreFault;
 use klamm_log::store::StoreOp;
 use klamm_protocol::id::{LogId, Offset};
+use klamm_protocol::passes;
 use klamm_store::repair::Directory;
 use klamm_store::takeover::take_over;
 use klamm_store::{BOUNDS_FILE, JOURNAL_FILES, OpenError, Options, contract};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use klamm_log::log::producers::{Producers, Verdict};
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
+use klamm_protocol::passes;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Identity;

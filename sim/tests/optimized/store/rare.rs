@@ -9,6 +9,7 @@ use klamm_log::log::producers::Producers;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{Outcome, StoreOp, Stored};
 use klamm_protocol::id::{LeaderEpoch, LogId, Offset, Ticket};
+use klamm_protocol::passes;
 use klamm_sim::world::disk::{Cost, Latency};
 use klamm_store::Options;
 use klamm_sys::fs::{File as _, Fs as _, Open};

@@ -6,6 +6,7 @@ use klamm_log::log::checkpoint;
 use klamm_log::store::StoreFault;
 use klamm_log::store::{StoreOp, Stored};
 use klamm_protocol::id::{LogId, Offset};
+use klamm_protocol::passes;
 use klamm_store::Options;
 
 const LOGS: u64 = 4;

@@ -2,7 +2,7 @@
 //! transactions must come out as they were written.
 
 use super::node::record;
-use super::node::{DIR, LOG, Node, clean, segment, terms};
+use super::node::{DIR, LOG, Node, clean, terms};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use klamm_log::log::aborted::{AbortedTxn, index_path};
 use klamm_log::log::clean::CleanOptions;
@@ -177,7 +177,7 @@ fn taken_over(seed: u64) -> Node {
 }
 
 /// Compacts the sealed segments.
-fn compaction(dirty: Offset, wall: i64, segment_bytes: u64, key_bytes: usize) -> StoreOp {
+fn compaction(dirty: Offset, wall: i64, segment_bytes: u32, key_bytes: u64) -> StoreOp {
     let (wall, delete_retention_ms) = (Timestamp(wall), 1);
     let terms = CleanOptions { wall, delete_retention_ms, segment_bytes, key_bytes, ..terms() };
     clean(LOG, dirty, END - END % SEGMENT_OFFSETS, terms)
