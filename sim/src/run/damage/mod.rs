@@ -137,14 +137,13 @@ impl Trial {
             cases.push(Case::new(topic, index, preferred_leader, target));
         }
         let mut rng = rng::stream(self.seed, &self.name);
-        let shared = self.shared.clone();
         let mut scenario = Scenario {
             cluster: Cluster::new(rng.random()),
             clients: Clients::default(),
             cases,
             state: self.state,
             first: self.first,
-            shared,
+            shared: self.shared.clone(),
             shared_flips: Vec::new(),
             rng,
         };
