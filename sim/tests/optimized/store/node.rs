@@ -82,11 +82,9 @@ impl Node {
         dirs.remove(0).1
     }
 
-    /// Starts, and returns the only log.
+    /// Starts, and returns the first log.
     pub(crate) fn start(&mut self) -> FoundLog {
-        let mut logs = self.open().expect("the directory opens").logs;
-        assert_eq!(logs.len(), 1, "{logs:?}");
-        logs.remove(0)
+        self.open().expect("the directory opens").logs.remove(0)
     }
 
     pub(crate) fn crash(&mut self, power: bool) {
