@@ -2,6 +2,7 @@
 //! survives a crash as usual.
 
 use super::node::{LOG, Node, append, create, save};
+use klamm_log::log::Recovered;
 use klamm_log::log::checkpoint::START_OFFSETS_FILE;
 use klamm_log::store::{Outcome, StoreFault, StoreOp, Stored};
 use klamm_protocol::id::{LogId, Offset};
@@ -24,6 +25,13 @@ fn filled(seed: u64) -> Node {
 }
 
 impl Node {
+    /// Crashes and starts. No rejected operation may have left a second log.
+    fn only_log(&mut self, power: bool) -> Result<Recovered, StoreFault> {
+        self.crash(power);
+        let [log] = self.open().expect("the directory opens").logs.try_into().expect("one log");
+        log.state
+    }
+
     pub(super) fn run_on_full_disk(&mut self, op: StoreOp) -> Outcome {
         self.disk.faults(|faults| faults.capacity = Some(0));
         let outcome = self.try_run(op);
@@ -48,19 +56,19 @@ fn an_operation_retried_after_a_full_disk_succeeds_and_is_durable() {
             "it is unknown"
         );
         made.run(create(LogId(2), "t-0"));
-        assert_eq!(made.restart(power).expect("it is whole").end, Offset(0));
+        assert_eq!(made.only_log(power).expect("it is whole").end, Offset(0));
 
         let (mut cut, op) = (filled(seed), StoreOp::Truncate { log: LOG, to: Offset(20) });
         cut.assert_rejected(op.clone());
         assert_eq!(cut.try_run(op.clone()), Err(StoreFault::Closed), "it must be reopened first");
         cut.run(StoreOp::Reopen { log: LOG });
         cut.run(op);
-        assert_eq!(cut.restart(power).expect("a truncation is not corruption").end, Offset(20));
+        assert_eq!(cut.only_log(power).expect("a truncation is not corruption").end, Offset(20));
 
         let (mut emptied, op) = (filled(seed), StoreOp::Restart { log: LOG, at: Offset(0) });
         emptied.assert_rejected(op.clone());
         emptied.run(op);
-        assert_eq!(emptied.restart(power).expect("a restart is not corruption").end, Offset(0));
+        assert_eq!(emptied.only_log(power).expect("a restart is not corruption").end, Offset(0));
     }
 }
 
@@ -72,7 +80,7 @@ fn a_log_that_was_deleted_on_a_full_disk_leaves_no_recovery_point_to_a_new_one_o
         assert_eq!(deleted, Ok(Stored::Done));
         node.assert_rejected(create(LogId(2), "t-0"));
         node.run(create(LogId(3), "t-0"));
-        assert_eq!(node.restart(power).expect("nothing of it was lost").end, Offset(0));
+        assert_eq!(node.only_log(power).expect("nothing of it was lost").end, Offset(0));
     }
 }
 
@@ -105,6 +113,6 @@ fn segments_stay_if_their_bound_could_not_be_raised_for_another_operation() {
         full.submit(StoreOp::Discard { log: LOG, start: Offset(30), below: Offset(30) });
         let outcomes = [(); 2].map(|()| full.completion().1);
         assert!(outcomes.iter().any(Result::is_err), "seed {seed}");
-        assert_eq!(full.restart(false).map(|log| log.end), Ok(Offset(END)), "seed {seed}");
+        assert_eq!(full.only_log(false).map(|log| log.end), Ok(Offset(END)), "seed {seed}");
     }
 }
