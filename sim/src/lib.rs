@@ -1,7 +1,7 @@
 //! Deterministic simulation of whole klamm nodes, from a seed.
 //!
 //! A seed becomes a `plan`. A runner (`run`) builds its `cluster` in a simulated `world`, and
-//! starts its `workload`. The oracle (`check`) compares what the nodes do with a `model`, and a
+//! starts its `workload`. The oracle (`check`) compares what the nodes do with `klamm_spec`, and a
 //! `report` shows the result.
 //!
 //! Applications use only [`app`]. The other modules are public for this crate's binary and tests.
@@ -14,7 +14,6 @@ pub mod check;
 pub mod cli;
 #[doc(hidden)]
 pub mod cluster;
-mod model;
 #[doc(hidden)]
 pub mod plan;
 mod random;

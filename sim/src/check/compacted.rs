@@ -7,7 +7,6 @@
 use super::Facts;
 use super::committed_log::CommittedLog;
 use super::replica::{Content, LogEntry, Replica};
-use crate::model::reference::records_of;
 use crate::world::disk::Disk;
 use bytes::Bytes;
 use klamm_coordinator::groups::Rebuilt;
@@ -25,6 +24,7 @@ use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Record;
 use klamm_protocol::wire::records::marker::Marker;
+use klamm_spec::reads::records_of;
 use std::collections::BTreeMap;
 use std::ops::Range;
 

@@ -6,7 +6,6 @@ use super::replica::Kind;
 use super::rule::{Node, Stored};
 use super::rules::responses;
 use super::{Oracle, compacted};
-use crate::model::reference::PendingRequest;
 use crate::plan::Plan;
 use crate::world::disk::Disk;
 use klamm_core::broker::{Effect, Input, RecoveredNode, View};
@@ -16,6 +15,7 @@ use klamm_log::store::{Outcome, StoreOp};
 use klamm_protocol::id::{LogId, Ticket};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, Response};
+use klamm_spec::PendingRequest;
 
 impl Oracle {
     /// The run's clock has reached `now`, in ns.

@@ -5,7 +5,6 @@
 
 use super::facts::partitions;
 use super::values::Values;
-use crate::model::with_topics;
 use klamm_core::broker::{Effect, View};
 use klamm_log::partition::Partition;
 use klamm_log::store::StoreOp;
@@ -18,6 +17,7 @@ use klamm_protocol::wire::api::fetch::FetchResponse;
 use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::records::marker::Marker;
 use klamm_protocol::{Request, Response};
+use klamm_spec::reads::with_topics;
 
 macro_rules! features {
     ($($variant:ident = $name:literal,)*) => {

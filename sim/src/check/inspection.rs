@@ -6,7 +6,6 @@ use super::node_state::Fingerprint;
 use super::replica::Kind;
 use super::rule::{Node, PartitionChange, ReplicaChange};
 use super::{Facts, Oracle};
-use crate::model::with_topics;
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
 use klamm_metadata::controller::Image;
@@ -14,6 +13,7 @@ use klamm_metadata::controller::image::Resource;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::Response;
 use klamm_protocol::id::{Offset, PartitionId};
+use klamm_spec::reads::with_topics;
 
 impl Facts {
     /// Whether this response may report a higher high watermark than any leader was seen to have.

@@ -5,6 +5,7 @@
 //! `rules`, which read those facts and keep any other state to themselves.
 
 pub(crate) mod at_rest;
+mod by_offset;
 mod catch_up;
 mod committed_log;
 mod compacted;

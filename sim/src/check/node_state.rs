@@ -3,12 +3,12 @@
 
 use super::faults::Losses;
 use super::replica::Replica;
-use crate::model::reference::Moment;
 use klamm_core::broker::View;
 use klamm_log::partition::Partition;
 use klamm_log::partition::isr::Isr;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{BrokerId, LeaderEpoch, LogId, Offset, PartitionId, Ticket, Uuid};
+use klamm_spec::Moment;
 use std::collections::BTreeSet;
 
 /// What is known of one node since its disk was formatted.

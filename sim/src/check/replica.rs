@@ -3,7 +3,7 @@
 
 use super::catch_up::CatchUp;
 use super::compacted::Tombstones;
-use crate::model::by_offset::ByOffset;
+use crate::check::by_offset::ByOffset;
 use klamm_log::log::Log;
 use klamm_log::partition::{Owner, Partition};
 use klamm_metadata::quorum::Replica as Voter;

@@ -3,12 +3,12 @@
 use super::Oracle;
 use super::replica::Content;
 use super::rules::bucket::published_offsets;
-use crate::model::reference::transaction_end;
 use crate::world::bucket::Objects;
 use klamm_log::remote::layout::PartitionDir;
 use klamm_log::remote::{Catalog, LoadStep, Manifest, Rebuilder};
 use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::wire::batch::BatchHeader;
+use klamm_spec::reads::transaction_end;
 use std::ops::Range;
 
 /// One restored partition.

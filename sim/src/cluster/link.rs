@@ -1,7 +1,6 @@
 //! Connections between clients and nodes. In each direction, messages arrive in order, but may be
 //! delayed or lost.
 
-use crate::model::reference::PendingRequest;
 use crate::world::actor::ClientId;
 use crate::world::decisions::Message;
 use klamm_core::broker::batches_of;
@@ -15,6 +14,7 @@ use klamm_protocol::{
     ApiKey, Request, RequestHeader, Response, decode_request, decode_response, encode_request,
     encode_response,
 };
+use klamm_spec::PendingRequest;
 use std::collections::VecDeque;
 
 pub use crate::world::actor::LinkId;

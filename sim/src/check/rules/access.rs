@@ -9,7 +9,6 @@ use super::quotas::{Quotas, Transfer, Usage};
 use crate::check::Facts;
 use crate::check::exchanges::Call;
 use crate::check::rule::{Node, Rule};
-use crate::model::with_topics;
 use crate::plan::security::CLIENT_RANGE;
 use crate::plan::security::{BATCH_BYTES, user_of};
 use base64::Engine as _;
@@ -27,6 +26,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{ConnId, Offset, Uuid};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::security::AccessControlEntryRecord;
+use klamm_spec::reads::with_topics;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

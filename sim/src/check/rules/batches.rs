@@ -1,8 +1,8 @@
 //! A batch that has become durable equals that of every other replica in its epoch. An append that
 //! failed is rolled back, and its offsets are reassigned.
 
+use crate::check::by_offset::ByOffset;
 use crate::check::rule::{Node, ReplicaChange, Rule};
-use crate::model::by_offset::ByOffset;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, PartitionId};

@@ -2,7 +2,6 @@
 //! a false report causes harm only after further faults.
 
 use crate::check::rule::{Node, Rule};
-use crate::model::with_topics;
 use klamm_core::broker::{Effect, View};
 use klamm_explore::show;
 use klamm_metadata::controller::directory;
@@ -12,6 +11,7 @@ use klamm_protocol::Request;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::wire::api::assign_replicas_to_dirs::AssignReplicasToDirsRequest;
+use klamm_spec::reads::with_topics;
 
 #[derive(Debug, Default)]
 pub(crate) struct BrokerReports {

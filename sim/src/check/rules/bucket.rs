@@ -6,7 +6,6 @@ use crate::check::Facts;
 use crate::check::facts::node_of;
 use crate::check::replica::LogEntry;
 use crate::check::rule::{Node, PartitionChange, ReplicaChange, Rule};
-use crate::model::reference::Reference;
 use crate::plan::Plan;
 use crate::plan::{Retention, TieringKnobs};
 use crate::workload::tiering::Uploaded;
@@ -27,6 +26,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
+use klamm_spec::Reference;
 use std::ops::Range;
 
 /// Three that the metadata has recorded, and the next one.

@@ -2,7 +2,6 @@
 //! follower reports.
 
 use crate::check::rule::{Node, Rule};
-use crate::model::with_topics;
 use klamm_core::broker::{Effect, View};
 use klamm_explore::show;
 use klamm_log::partition::Partition;
@@ -13,6 +12,7 @@ use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{Offset, Uuid};
 use klamm_protocol::wire::Chunk;
 use klamm_protocol::wire::api::fetch::PartitionData;
+use klamm_spec::reads::with_topics;
 
 #[derive(Debug, Default)]
 pub(crate) struct FetchResponses;

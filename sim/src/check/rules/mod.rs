@@ -55,10 +55,10 @@ mod wrong_bucket;
 use super::Facts;
 use super::rule::Rule;
 use super::run::Planned;
-use crate::model::reference::Reference;
 use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::id::PartitionIndex;
+use klamm_spec::Reference;
 
 /// The time between two calls of [`Rule::on_tick`], in ns.
 const TICK: u64 = 100_000_000;

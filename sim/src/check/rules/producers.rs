@@ -2,7 +2,6 @@
 //! batch. Otherwise it would append a retry again. The same holds for a log that has just opened.
 
 use crate::check::rule::{Node, ReplicaChange, Rule};
-use crate::model::with_topics;
 use klamm_core::broker::{Effect, View};
 use klamm_log::log::producers::Producer;
 use klamm_log::partition::{Owner, Partition};
@@ -11,6 +10,7 @@ use klamm_protocol::Response;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{Offset, PartitionId, ProducerId};
 use klamm_protocol::wire::batch::BatchHeader;
+use klamm_spec::reads::with_topics;
 
 /// Half of `producer.id.expiration.ms`, which leaves room for any difference between the nodes'
 /// clocks.

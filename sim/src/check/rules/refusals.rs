@@ -6,7 +6,6 @@
 use crate::check::Facts;
 use crate::check::exchanges::Exchange;
 use crate::check::rule::{Node, Rule};
-use crate::model::with_topics;
 use klamm_core::broker::{Input, View};
 use klamm_log::partition::{Partition, Role};
 use klamm_log::store::StoreFault;
@@ -16,6 +15,7 @@ use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{LeaderEpoch, LogId, Offset, PartitionIndex, Uuid};
 use klamm_protocol::{Request, Response};
+use klamm_spec::reads::with_topics;
 use std::cmp::Ordering;
 use std::sync::Arc;
 

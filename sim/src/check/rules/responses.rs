@@ -2,7 +2,6 @@
 
 use crate::check::Facts;
 use crate::check::rule::{Node, ReplicaChange, Rule};
-use crate::model::reference::{Moment, PendingRequest, Reference, Responder};
 use crate::plan::transactions::{KEYED, SHARE_STATE};
 use crate::workload::compacted;
 use klamm_log::partition::{Owner, Partition};
@@ -11,6 +10,7 @@ use klamm_protocol::Response;
 use klamm_protocol::id::{LeaderEpoch, Offset, PartitionId, PartitionIndex, Uuid};
 use klamm_protocol::topic::name::TRANSACTIONS_TOPIC;
 use klamm_protocol::wire::batch::Batch;
+use klamm_spec::{Moment, PendingRequest, Reference, Responder};
 
 impl Rule for Reference {
     fn before_replica(&mut self, node: Node<'_>, change: &ReplicaChange<'_>) -> Verdict {

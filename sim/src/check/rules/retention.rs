@@ -6,8 +6,6 @@ use crate::check::Facts;
 use crate::check::compacted::Keys;
 use crate::check::replica::Replica;
 use crate::check::rule::{Node, ReplicaChange, Rule};
-use crate::model::reference::records_of;
-use crate::model::with_topics;
 use crate::plan::transactions::SHARE_STATE;
 use klamm_config::TopicConfig;
 use klamm_core::broker::{Effect, Input, View};
@@ -17,6 +15,8 @@ use klamm_protocol::id::{Offset, PartitionIndex};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::{Request, Response};
+use klamm_spec::reads::records_of;
+use klamm_spec::reads::with_topics;
 use std::ops::Range;
 
 /// In a DeleteRecords request.

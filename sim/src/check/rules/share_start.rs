@@ -3,7 +3,6 @@
 
 use crate::check::exchanges::Exchange;
 use crate::check::rule::{Node, Rule};
-use crate::model::reference::records_of;
 use crate::plan::transactions::SHARE_STATE;
 use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
@@ -12,6 +11,7 @@ use klamm_protocol::id::{Offset, PartitionId};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::share::ShareStateRecord;
 use klamm_protocol::{Request, Response};
+use klamm_spec::reads::records_of;
 
 /// A group, and a partition.
 type SharePartition = (String, PartitionId);

@@ -4,8 +4,6 @@
 use crate::check::Facts;
 use crate::check::exchanges::Exchange;
 use crate::check::rule::{Node, ReplicaChange, Rule};
-use crate::model::reference::records_of;
-use crate::model::with_topics;
 use klamm_core::broker::Input;
 use klamm_log::partition::Partition;
 use klamm_metadata::invariant::Verdict;
@@ -21,6 +19,8 @@ use klamm_protocol::wire::records::streams::{
     HeldTasks, StreamsGroupCurrentMemberAssignmentValue as Assignment, StreamsGroupRecord,
 };
 use klamm_protocol::{Request, Response};
+use klamm_spec::reads::records_of;
+use klamm_spec::reads::with_topics;
 
 /// A group, and a member id.
 type Member = (String, String);

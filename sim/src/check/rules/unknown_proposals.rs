@@ -3,7 +3,6 @@
 
 use crate::check::Facts;
 use crate::check::rule::{Node, Rule};
-use crate::model::with_topics;
 use klamm_core::broker::{Effect, Input};
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
@@ -12,6 +11,7 @@ use klamm_protocol::wire::api::alter_partition::{
     AlterPartitionRequest, BrokerState, PartitionData,
 };
 use klamm_protocol::{Request, Response};
+use klamm_spec::reads::with_topics;
 
 #[derive(Debug, Default)]
 pub(crate) struct UnknownProposals {

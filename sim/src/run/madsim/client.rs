@@ -2,7 +2,6 @@
 //! frames.
 
 use super::{Endpoint, SharedTrace, observe};
-use crate::model::reference::PendingRequest;
 use crate::world::actor::BoxedActor;
 use crate::world::actor::{ClientId, FromClient, ToClient};
 use klamm_client::{Effect, Input};
@@ -10,6 +9,7 @@ use klamm_net::client::driver::{Client, Machine};
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{CallId, ConnId};
 use klamm_protocol::time::{Instant, Now};
+use klamm_spec::PendingRequest;
 use klamm_sys::clock::Clock;
 use madsim::runtime::Handle;
 use std::cell::RefCell;

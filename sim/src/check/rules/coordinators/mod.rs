@@ -13,7 +13,6 @@ mod transactions;
 
 use crate::check::Facts;
 use crate::check::rule::{Node, ReplicaChange, Rule};
-use crate::model::reference::records_of;
 use crate::plan::Plan;
 use crate::workload::group_deletions::GroupDeletions;
 use abandoned::Abandoned;
@@ -29,6 +28,7 @@ use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::records::transaction;
+use klamm_spec::reads::records_of;
 use replay::Replay;
 use requests::Operation;
 use transactions::Transactions;

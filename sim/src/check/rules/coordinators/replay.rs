@@ -1,7 +1,6 @@
 //! What a coordinator's log says: the last record of each key. Of the broker's code this uses only
 //! the codec.
 
-use crate::model::reference::records_of;
 use bytes::Bytes;
 use klamm_metadata::invariant::Verdict;
 use klamm_protocol::collections::SortedMap;
@@ -14,6 +13,7 @@ use klamm_protocol::wire::records::coordinator::{
 };
 use klamm_protocol::wire::records::marker::Marker;
 use klamm_protocol::wire::records::transaction;
+use klamm_spec::reads::records_of;
 
 /// By key, and by the producer whose open transaction has the record, or `ProducerId::NONE`.
 #[derive(Clone, Debug, Default)]
