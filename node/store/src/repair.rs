@@ -7,6 +7,7 @@ mod interrupted;
 mod lost_metadata;
 mod metadata;
 mod replaced;
+mod snapshots;
 
 use super::format::bound::{Bound, CleanedSize};
 use super::format::bounds::Bounds;
@@ -352,13 +353,8 @@ impl Directory {
             )
             .await?;
         }
-        // Later producer snapshots list batches and markers that the log no longer has. A retry of
-        // such a batch would be acknowledged as a duplicate.
-        if let Some(changed) = changed {
-            for at in self.inventory(folder).await?.snapshots.range(changed.plus(1)..) {
-                remove_if_there(fs, &format!("{folder}/{:020}.snapshot", at.0)).await?;
-            }
-            sync_dir(fs, folder).await?;
+        if changed.is_some() {
+            self.reset_snapshots(folder, start).await?;
         }
         let mut kept = Vec::new();
         for (offsets, epoch) in &damage.segments {

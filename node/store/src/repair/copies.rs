@@ -97,9 +97,14 @@ impl Found {
     }
 }
 
-/// Whether the corrupt bytes were this batch, or what compaction had made of it. A transaction's
+/// Whether the corrupt bytes were this batch, its start, or what compaction had made of it. A transaction's
 /// records must be exactly the same.
 fn is_version_of(header: &BatchHeader, hole: &[u8], skipped: Skipped) -> bool {
+    let is_at_offset = hole.starts_with(&header.base_offset.0.to_be_bytes());
+    let is_cut = (CRC_FROM..header.bytes as usize).contains(&hole.len());
+    if is_cut && is_at_offset && hole[CRC_FROM - 4..].starts_with(&header.crc.to_be_bytes()) {
+        return true;
+    }
     let is_same_size = hole.len() == header.bytes as usize;
     let may_differ = if header.is_control() {
         is_same_size
@@ -111,8 +116,7 @@ fn is_version_of(header: &BatchHeader, hole: &[u8], skipped: Skipped) -> bool {
     }
     let (stored, actual) = ((&hole[CRC_FROM - 4..]).get_u32(), crc32c::crc32c(&hole[CRC_FROM..]));
     // If its own checksum matches, the base offset may be what is corrupt.
-    let is_at_same_offset =
-        stored != actual && hole.starts_with(&header.base_offset.0.to_be_bytes());
+    let is_at_same_offset = stored != actual && is_at_offset;
     (is_same_size && [stored, actual].contains(&header.crc)) || (may_differ && is_at_same_offset)
 }
 

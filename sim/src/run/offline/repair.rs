@@ -175,6 +175,10 @@ fn compare(
             has_lost = true;
         }
     }
+    let [was_open, is_open] = [before, after].map(|log| log.state.producers.transactions());
+    if let Some(id) = is_open.open_producers().find(|id| was_open.first_offset(*id).is_none()) {
+        return Err(format!("a transaction that had ended is open [producer {}]", id.0));
+    }
     if has_lost && !after.is_marked {
         return Err("a log that has lost records is not marked as incomplete".to_owned());
     }

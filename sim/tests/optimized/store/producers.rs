@@ -1,7 +1,6 @@
 //! Producer state that a replay of the remaining segments cannot supply, or that a snapshot lacks.
 
-use super::node::record;
-use super::node::{LOG, Node, create, save};
+use super::node::{LOG, Node, create, record, save, segment};
 use bytes::Bytes;
 use klamm_log::log::producers::{Producers, Verdict};
 use klamm_log::store::{StoreOp, Stored};
@@ -79,6 +78,42 @@ fn a_log_that_lost_its_tail_keeps_the_producers_of_deleted_segments() {
     let mut store = without_first_snapshot(6);
     store.run(StoreOp::Reopen { log: LOG });
     assert_eq!(duplicates(&store.restart(true).expect("it is intact").producers), [0, 1, 2, 3]);
+}
+
+/// Corrupts the batch at this position of the segment at `base`, repairs the log, and starts.
+fn repaired(store: &mut Node, base: i64, position: u32) -> Producers {
+    store.crash(false);
+    store.flip(&segment(base), position as usize + 30, 1);
+    let dir = store.lock();
+    let repair = async { dir.repair(&dir.check("t-0").await?.expect("it is corrupt")).await };
+    store.slow.block_on(repair).expect("it is repaired");
+    drop(dir);
+    store.restart(true).expect("it opens").producers
+}
+
+#[test]
+fn a_repair_forgets_a_lost_batch_and_keeps_the_producers_of_deleted_segments() {
+    assert_eq!(duplicates(&repaired(&mut without_first_snapshot(4), 2, 0)), [0, 1, 3]);
+}
+
+#[test]
+fn a_repair_ends_a_transaction_of_a_deleted_segment_whose_marker_is_lost() {
+    let (id, epoch) = (ProducerId(7), ProducerEpoch(0));
+    let first = record(1, None, None).finish_transactional(identity(7));
+    let marker = Marker { producer: id, epoch, is_commit: true, coordinator_epoch: 0 };
+    let (mut store, mut producers) = (Node::new(1, Options::default()), Producers::default());
+    store.run(create(LOG, "t-0"));
+    store.append(0, [first.stamp(Offset(0), LeaderEpoch(0))]);
+    store.roll(1);
+    store.append(1, [batch(1), marker.batch(Timestamp(1)).stamp(Offset(2), LeaderEpoch(0))]);
+    store.append(3, [batch(3)]);
+    store.roll(4);
+    store.sync();
+    producers.replay_batch(&first.stamp(Offset(0), LeaderEpoch(0)));
+    save_snapshot(&mut store, 1, producers.encode());
+    store.run(StoreOp::Discard { log: LOG, start: Offset(1), below: Offset(1) });
+    let producers = repaired(&mut store, 1, batch(1).header().bytes);
+    assert_eq!((producers.transactions().oldest(), duplicates(&producers)), (None, vec![1, 3]));
 }
 
 /// The snapshot of format version 5 after one aborted transaction of producer 7, which compaction

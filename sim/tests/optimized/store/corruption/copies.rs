@@ -128,6 +128,19 @@ fn a_compacted_log_gets_back_only_the_batch_that_it_had() {
 }
 
 #[test]
+fn a_compacted_log_gets_back_a_batch_that_was_cut_short() {
+    let mut node = empty("t-0");
+    node.append(0, [0, 20, 40, 50].map(|base| contract::batch(base, EPOCH, 10, 1000, 2)));
+    node.sync();
+    node.crash(false);
+    let mut peer = node.peer();
+    peer.crash(false);
+    node.disk.edit(&segment(0), |bytes| bytes.truncate(bytes.len() - 5));
+    assert_eq!(node.repair_from(&peer), (vec![50], vec![]));
+    assert_eq!(node.readable(), [0, 20, 40, 50, 60]);
+}
+
+#[test]
 fn replaced_segments_that_have_diverged_do_not_continue_the_log() {
     let mut node = filled("t-0");
     node.re_replicate(40);
