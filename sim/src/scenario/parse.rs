@@ -76,7 +76,7 @@ impl Scenario {
             }
             "config" => {
                 words.take("a file name")?;
-                let file = statement["config".len()..].trim();
+                let file = statement["config".len()..].trim().trim_matches('"');
                 return self.read_properties(&path.with_file_name("").join(file));
             }
             "set" => words

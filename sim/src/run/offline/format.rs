@@ -68,7 +68,8 @@ fn interrupt_wrong_format(machine: &mut Machine) {
     machine.disks = left;
 }
 
-/// The operator formats a node that has data, and lists a wrong directory beside its first one.
+/// The operator formats a node that has data, and lists a wrong or failed directory beside its first
+/// one.
 pub(super) fn make_mistakes(machine: &mut Machine) -> Result<(), String> {
     let stranger = Identity { node: BrokerId(9_999), ..machine.owner.clone() };
     let [unmounted, foreign] = [machine.empty_disk(), machine.empty_disk()];
@@ -85,6 +86,14 @@ pub(super) fn make_mistakes(machine: &mut Machine) -> Result<(), String> {
         if machine.complete(identity::read(&named(&[first.clone(), second]), DirId(0))).is_ok() {
             return Err(format!("a node can start with {what} directory in `log.dirs`"));
         }
+    }
+
+    let broken = machine.copy_disk(&first);
+    broken.faults(|faults| faults.broken = true);
+    let [alone, beside] = [vec![first.clone()], vec![first.clone(), broken]]
+        .map(|disks| machine.complete(identity::read(&named(&disks), DirId(0))).is_ok());
+    if alone && !beside {
+        return Err("a failed second disk keeps the node from starting".to_owned());
     }
 
     let mut arguments = arguments(machine.owner.clone());

@@ -8,7 +8,6 @@ use crate::workload::script::{Outcome, Script, require};
 use klamm_client::admin::reset;
 use klamm_client::lag::notify::{Notifier, Rules};
 use klamm_client::lag::{Cluster, Committed, PartitionReport, Poller, Settings, Status};
-use klamm_protocol::Response;
 use klamm_protocol::id::Offset;
 use klamm_protocol::rng::Rng;
 use klamm_protocol::time::Timestamp;
@@ -16,6 +15,7 @@ use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::batch::Batch;
 use klamm_protocol::wire::record::Records;
+use klamm_protocol::{ApiKey, Response};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -62,8 +62,9 @@ pub(super) async fn run(session: &mut Session, _: &Plan, rng: &mut Rng) -> Outco
         ends.retain(|part, _| key_of(part).is_some());
         if round <= last_commit
             && let Ok(at) = session.coordinator(GROUP).await
+            && reset::commit(session, &at, GROUP, &ends).await.is_ok()
         {
-            drop(reset::commit(session, &at, GROUP, &ends).await);
+            session.require_no_error(&[ApiKey::OffsetCommit])?;
         }
         for (index, position) in (0..).zip(&mut positions) {
             for it in read_commits(session, index, position).await.unwrap_or_default() {
@@ -113,6 +114,7 @@ fn check_all_listed(session: &Session) -> Outcome {
 /// Lag counts up to `ends`, which must be after all records and before trailing markers and aborted
 /// records, as far as the monitor has fetched them.
 fn check_tails(session: &Session, ends: &Offsets) -> Outcome {
+    require("lag monitor: an end that is unknown", ends.iter().find(|(_, end)| end.0 < 0), None)?;
     let log_ends = session.listed(-1);
     for (.., response) in &session.exchanges {
         let Response::Fetch(fetch) = response else { continue };

@@ -4,7 +4,7 @@
 
 use super::Cluster;
 use crate::plan::ShareReset;
-use crate::workload::script::{Outcome, Script, requests, require_ok};
+use crate::workload::script::{Outcome, Script, requests, require, require_ok};
 use crate::workload::share::{Consumer, GROUP, TOPICS, dead_letters};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::wire::api::fetch::FetchRequest;
@@ -133,13 +133,22 @@ async fn check_dead_letters(
 async fn read_stable(cluster: &Cluster, topic: &str) -> Outcome<Vec<(Record, bool)>> {
     let (leader, _) = cluster.leader(cluster.entry, (topic, 0)).await?;
     let mut from = cluster.list_offset(leader, (topic, 0), -2).await?;
-    let mut records = Vec::new();
+    let (mut records, mut since) = (Vec::new(), cluster.now());
     loop {
         let request =
             FetchRequest { isolation_level: 1, ..Script::fetch_request((topic, 0), from) };
         let (data, batches) = cluster.fetch(leader, request).await?;
         require_ok("Fetch", data.error_code)?;
-        let Some(last) = batches.last() else { return Ok(records) };
+        let Some(last) = batches.last() else {
+            if from >= data.last_stable_offset {
+                return Ok(records);
+            }
+            // The broker is downloading them from the bucket.
+            require("a fetch stays empty", cluster.now().since(since) > STALL_MAX, false)?;
+            cluster.sleep(super::POLL).await;
+            continue;
+        };
+        since = cluster.now();
         let mut is_visible = requests::visibility(&data);
         for batch in &batches {
             let is_aborted = !is_visible(batch);
