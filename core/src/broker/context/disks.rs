@@ -189,8 +189,9 @@ impl Disks {
             let is_slow = |age: &usize| {
                 let bytes: u64 =
                     history[*age..].iter().take(2).map(|second| second.appended_bytes).sum();
+                // A check has reported each longer wait as a stall.
                 (slow_threshold + Duration::from_secs_f64(bytes as f64 / EXPECTED_RATE)
-                    ..stall_timeout)
+                    ..stall_timeout + CHECK_INTERVAL)
                     .contains(&history[*age].longest_wait)
             };
             let mut waits = history.map(|second| second.longest_wait);
@@ -288,6 +289,22 @@ mod tests {
         );
         assert!(!verdict(pauses(9), 50 << 20, 9_000).is_slow);
         assert_eq!(verdict(pauses(5), 1, 15_000), Verdict { is_idle: true, ..Verdict::default() });
+    }
+
+    #[test]
+    fn stalls_that_end_between_two_checks_are_slow() {
+        let mut disks = Disks::new(1);
+        let (stall_timeout, threshold) = (Duration::from_millis(500), Duration::from_millis(200));
+        for ms in (0..5_000).step_by(10) {
+            match ms % 1_000 {
+                10 => disks.on_submitted(at_ms(ms), Ticket(ms), DIR, Write::Flush),
+                520 => disks.on_completed(at_ms(ms), Ticket(ms - 510)),
+                0 | 250 | 500 | 750 => disks.check(at_ms(ms), stall_timeout, threshold),
+                _ => {}
+            }
+            assert!(!disks.verdict(DIR).is_stalled);
+        }
+        assert!(disks.verdict(DIR).is_slow);
     }
 
     #[test]
