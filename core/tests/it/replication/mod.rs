@@ -491,6 +491,21 @@ fn a_client_is_redirected_only_with_rack_awareness_and_to_a_follower_with_its_of
 }
 
 #[test]
+fn a_repaired_follower_serves_no_client() {
+    for (is_repaired, expected) in [(false, E::NONE), (true, E::NOT_LEADER_OR_FOLLOWER)] {
+        let mut trio = with_replicas_off_the_controller(2, &[]);
+        let (leader, follower) = (trio.leader("t"), trio.followers("t")[0]);
+        [leader, follower].into_iter().for_each(|node| trio.kill(node));
+        if is_repaired {
+            trio.write(follower, "t", "t-0/incomplete-after-repair", "3\n");
+        }
+        trio.start(follower);
+        trio.advance(Duration::from_secs(40));
+        assert_eq!(read(&mut trio, follower, 12, 0, "").error_code, expected);
+    }
+}
+
+#[test]
 fn a_follower_serves_clients_only_committed_records() {
     let mut trio = with_records(&[RACKS], 8);
     let follower = trio.followers("t")[0];

@@ -87,7 +87,9 @@ impl<'a> Logs<'a> {
         if self.replicas.remote().awaits_manifest(self.metadata.image(), partition.id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
-        let mut source = ReadSource::of(partition, sender.rack.is_some())?;
+        // A client would skip what a repair has dropped here, although other replicas may have it.
+        let allows_follower = sender.rack.is_some() && !self.replicas.is_repaired(partition.id);
+        let mut source = ReadSource::of(partition, allows_follower)?;
         if sender.replica.is_none() {
             source.start = self
                 .replicas
