@@ -145,6 +145,7 @@ impl<T> Clone for Locked<T> {
 }
 
 impl<T> Locked<T> {
+    #[cfg(madsim)]
     pub(crate) fn new(value: T) -> Self {
         Self(Arc::new(Mutex::new(value)))
     }

@@ -25,7 +25,7 @@ pub(super) async fn run(script: Script, plan: Plan) {
         // Errors are expected during faults.
         let Ok(offset) = look_up(&script, node, time).await else { continue };
         let shared = &mut *script.shared().borrow_mut();
-        if time == LATEST_TIERED && offset >= shared.uploaded.end(TOPIC, PartitionIndex(0)) {
+        if time == LATEST_TIERED && !shared.uploaded.has_stored(TOPIC, PartitionIndex(0), offset) {
             shared.violations.push(format!(
                 "tiering: the latest tiered offset is not in the bucket [{offset} of {TOPIC}-0]"
             ));

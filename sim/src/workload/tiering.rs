@@ -26,6 +26,8 @@ type Ends = SortedMap<(String, PartitionIndex), Offset>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uploaded {
     ends: Locked<Ends>,
+    /// These include the segments that no manifest lists yet, which a new leader may adopt.
+    stored_ends: Locked<Ends>,
     has_bucket: Locked<bool>,
 }
 
@@ -43,10 +45,24 @@ impl Uploaded {
     }
 
     pub(crate) fn raise(&self, topic: &str, index: PartitionIndex, end: Offset) {
-        let mut ends = self.ends.lock();
-        let known = ends.entry((topic.to_owned(), index)).or_insert(end);
-        *known = end.max(*known);
+        raise(&self.ends, topic, index, end);
     }
+
+    pub(crate) fn on_segment(&self, topic: &str, index: PartitionIndex, end: Offset) {
+        raise(&self.stored_ends, topic, index, end);
+    }
+
+    /// Whether a segment with this offset or a later one was ever in the bucket.
+    pub(crate) fn has_stored(&self, topic: &str, index: PartitionIndex, offset: Offset) -> bool {
+        let stored = self.stored_ends.lock().get(&(topic.to_owned(), index)).copied();
+        offset < stored.unwrap_or_default().max(self.end(topic, index))
+    }
+}
+
+fn raise(ends: &Locked<Ends>, topic: &str, index: PartitionIndex, end: Offset) {
+    let mut ends = ends.lock();
+    let known = ends.entry((topic.to_owned(), index)).or_insert(end);
+    *known = end.max(*known);
 }
 
 /// `topics` are those that may be tiered. Now and then, uploads are paused on one of them, and

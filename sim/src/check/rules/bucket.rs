@@ -357,6 +357,11 @@ impl BucketState {
             return Ok(());
         };
 
+        if kind == "segments"
+            && let Some(last) = objects.get(key).and_then(|it| Batch::readable(it).0.pop())
+        {
+            self.uploaded.on_segment(topic, folder.1, last.header().next_offset());
+        }
         let is_needed =
             self.folders.get(&folder).is_some_and(|it| is_needed(&it.manifest, kind, name));
         let verdict = match change {
