@@ -7,9 +7,9 @@ pub(crate) use cluster::{metadata_request, succeeded};
 
 use crate::checker::{Checker, errors, request_in};
 use crate::draw::Draw;
-use crate::model::Model;
 use crate::model::apis::rule;
 use crate::model::rule::{Api, Call, Rejection, Rule};
+use crate::model::{Model, NAMESPACE};
 use crate::transport::{LocalFuture, Transport};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::{BrokerId, PartitionIndex};
@@ -21,8 +21,6 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-/// The start of the names of all sequences' resources.
-pub(crate) const NAMESPACE: &str = "klamm-spec-";
 /// How long a transient cause may last without a fault.
 const TRANSIENT_MAX: Duration = Duration::from_secs(15);
 /// The pause between checks whether a fault has ended.

@@ -23,6 +23,9 @@ use klamm_protocol::id::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+/// The start of the names of all sequences' resources.
+pub(crate) const NAMESPACE: &str = "klamm-spec-";
+
 /// A topic's name and a partition's index.
 pub(crate) type TopicPartition = (String, PartitionIndex);
 

@@ -215,7 +215,7 @@ impl<R: Responder> Check<'_, R> {
         let returned = response.assignment.as_ref().map(|it| partition_set(&it.topic_partitions));
         // The ACLs of a generated sequence can hide topics from a member. The rules of the idle
         // cluster check which.
-        let may_hide = group_id.starts_with(crate::client::NAMESPACE);
+        let may_hide = group_id.starts_with(crate::model::NAMESPACE);
         let is_visible = |held: &Partitions| {
             returned.as_ref().is_none_or(|it| it == held || (may_hide && it.is_subset(held)))
         };
