@@ -98,8 +98,9 @@ fn repair_again(
     disk.edit(SEGMENT, damage);
     if let Some(completions) = completions {
         let first = async {
-            let dir = Directory::lock(AnyFs::new(disk.clone())).await.unwrap();
-            dir.repair(&dir.check("t-0").await.unwrap().unwrap()).await.unwrap();
+            let dir = Directory::lock(AnyFs::new(disk.clone())).await.expect("the node is down");
+            let damage = dir.check("t-0").await.expect("readable").expect("corrupt");
+            dir.repair(&damage).await.expect("repaired");
         };
         slow.run(first, completions);
         disk = disk.crash(completions % 2 == 0);

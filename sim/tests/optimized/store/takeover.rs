@@ -166,7 +166,7 @@ fn prepared(seed: u64) -> (KafkaDir, Node) {
 }
 
 async fn taking_over(node: &Node, is_compacted: bool) {
-    take_over(&[node.fs()], DIR, &|_| is_compacted).await.unwrap();
+    take_over(&[node.fs()], DIR, &|_| is_compacted).await.expect("it succeeds");
 }
 
 /// A running node whose log is compacted.
