@@ -253,12 +253,6 @@ impl Plan {
             self.durability,
             &mut stream("read errors"),
         );
-        // A third error makes a voter drop its metadata log, and the other cannot be elected alone.
-        for (_, fault) in faults.iter_mut().filter(|_| self.voters().count() == 2) {
-            if let Fault::FailReads(count) = fault {
-                *count = 2.min(*count);
-            }
-        }
         faults = schedule::with_stalls(faults, &mut stream("stalls"));
         faults = schedule::with_stalled_disks(faults, &mut stream("stalled disks"));
         faults.extend(delays::delays(self.transactions.is_some(), &mut stream("message delays")));
