@@ -34,10 +34,7 @@ impl Plan {
         {
             return self;
         }
-        // A node with two disks keeps running, and reports the copies on the failed one as offline.
-        let fails_disk =
-            |fault: &Fault| self.disks > 1 && matches!(fault, Fault::FailWrite | Fault::FailSync);
-        self.faults.retain(|(_, fault)| !destroys(fault) && !fails_disk(fault));
+        self.faults.retain(|(_, fault)| !destroys(fault));
         let down = rng.random_range(100 * MS..5 * SECOND);
         let all = rng.random_ratio(2, 3);
         let has_fixed_voters = self.quorum.is_none() && self.voters().count() >= 3;
