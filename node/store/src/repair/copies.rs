@@ -97,8 +97,8 @@ impl Found {
     }
 }
 
-/// Whether the corrupt bytes were this batch, its start, or what compaction had made of it. A transaction's
-/// records must be exactly the same.
+/// Whether the corrupt bytes were this batch, its start, or what compaction had made of it. A
+/// transaction's records must be exactly the same.
 fn is_version_of(header: &BatchHeader, hole: &[u8], skipped: Skipped) -> bool {
     let is_at_offset = hole.starts_with(&header.base_offset.0.to_be_bytes());
     let is_cut = (CRC_FROM..header.bytes as usize).contains(&hole.len());
