@@ -715,6 +715,11 @@ impl Trio {
         }
     }
 
+    /// Starts or stops failing a node's loads from the log in a folder.
+    pub(crate) fn fail_reads(&mut self, node: i32, folder: Option<&'static str>) {
+        self.store_mut(node).faults.fails_reads = folder;
+    }
+
     /// A bit flips in the records of a batch of a node's replica.
     pub(crate) fn corrupt_records(&mut self, node: i32, topic: &str, at: i64) {
         let header = *self.batch_mut(node, topic, at).header();

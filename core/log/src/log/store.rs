@@ -291,6 +291,10 @@ pub struct Cleaned {
     pub fault: Option<StoreFault>,
 }
 
+/// Precedes the operating system's error in the reason of a [`StoreFault::Damaged`] whose bytes
+/// could not be read, and may be intact.
+pub const READ_ERROR: &str = "read error";
+
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StoreFault {

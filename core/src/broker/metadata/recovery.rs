@@ -11,6 +11,7 @@ use crate::broker::context::{Context, Phase, StateFile, StoreOutcome, Version};
 use crate::broker::replica::{METADATA, ReplicaManager};
 use klamm_log::log::Log;
 use klamm_log::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
+use klamm_log::store::READ_ERROR;
 use klamm_metadata::controller::Image;
 use klamm_protocol::id::{LeaderEpoch, Offset, Ticket};
 use klamm_protocol::probe;
@@ -68,6 +69,12 @@ impl MetadataManager {
     pub(super) fn recover(&mut self, cx: &mut Context, replicas: &ReplicaManager, why: String) {
         if cx.phase() == Phase::Stopping {
             return;
+        }
+        // Shared storage can fail the reads of all voters at once, which must not drop their logs.
+        if why.contains(READ_ERROR) {
+            return cx.halt_on_metadata(format!(
+                "{why}. Nothing was changed: check the disk, and start again"
+            ));
         }
         let opened =
             replicas.log(METADATA).map(|log| (self.last_epoch(log).unwrap_or_default(), log.end()));

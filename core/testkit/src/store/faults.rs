@@ -2,7 +2,7 @@
 
 use super::MemoryStore;
 use klamm_config::quorum::METADATA_FOLDER;
-use klamm_log::store::{StoreFault, StoreOp};
+use klamm_log::store::{READ_ERROR, StoreFault, StoreOp};
 use klamm_protocol::id::{DirId, LogId};
 use std::collections::BTreeSet;
 
@@ -21,6 +21,8 @@ pub struct Faults {
     pub refuses_append: Option<String>,
     /// The topic whose logs cannot be loaded.
     pub refuses_loads: Option<&'static str>,
+    /// The folder whose loads meet an I/O error.
+    pub fails_reads: Option<&'static str>,
     /// The most batches that a load returns, so that its caller must continue.
     pub batches_per_load: Option<usize>,
 }
@@ -40,9 +42,12 @@ impl MemoryStore {
             StoreOp::Append { log, .. }
             | StoreOp::Truncate { log, .. }
             | StoreOp::Restart { log, .. } => self.check_write(log, op),
-            StoreOp::Load { log, .. } => {
+            StoreOp::Load { log, from, .. } => {
                 let log = self.log(log)?;
                 self.check_online(log.dir)?;
+                if self.faults.fails_reads == Some(&log.name) {
+                    return Err(StoreFault::Damaged { at: from, why: READ_ERROR.to_owned() });
+                }
                 match self.faults.refuses_loads {
                     Some(topic) if log.name.starts_with(topic) => Err(StoreFault::Gone),
                     _ => Ok(()),

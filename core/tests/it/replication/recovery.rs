@@ -129,6 +129,23 @@ fn a_corrupt_metadata_log_is_fetched_again() {
 }
 
 #[test]
+fn voters_keep_their_metadata_logs_after_a_read_error() {
+    let mut trio = with_records(&[], 8);
+    kill_all(&mut trio);
+    trio.allow_halts();
+    for node in NODES {
+        trio.fail_reads(node, Some("__cluster_metadata-0"));
+        trio.start(node);
+        assert!(!trio.is_up(node) && logged(&trio, node, "read error"), "{:?}", trio.notes);
+        trio.fail_reads(node, None);
+    }
+    NODES.iter().for_each(|node| trio.start(*node));
+    trio.advance(SETTLED);
+    assert_eq!(trio.produce("t", 1, -1), E::NONE);
+    assert_eq!(trio.ends(1, "t")[3], 9);
+}
+
+#[test]
 fn a_voter_that_dropped_its_metadata_log_does_not_elect_one_that_lacks_committed_records() {
     let mut trio = Trio::new(&[]);
     let complete = controller(&trio, &NODES).expect("one leads");

@@ -3,7 +3,7 @@
 
 use crate::pacer::Pacer;
 use bytes::Bytes;
-use klamm_log::store::Checksum;
+use klamm_log::store::{Checksum, READ_ERROR};
 use klamm_protocol::id::{LeaderEpoch, Offset};
 use klamm_protocol::wire::batch::{BadBatch, Batch, BatchHeader, CRC_FROM, HEADER_BYTES};
 use klamm_sys::fs::AnyFile;
@@ -35,7 +35,7 @@ pub(crate) enum Unreadable {
 impl fmt::Display for Unreadable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io(error) => write!(f, "{error}"),
+            Self::Io(error) => write!(f, "{READ_ERROR}: {error}"),
             Self::Bad(bad) => write!(f, "invalid batch: {bad}"),
             Self::Cut => write!(f, "the file ends in the middle of a batch"),
             Self::Missing { until } => write!(f, "the batches up to offset {until} are missing"),

@@ -9,7 +9,7 @@ use klamm_log::files::{EPOCH_FILE, encode_epoch};
 use klamm_log::log::checkpoint::{
     HIGH_WATERMARKS_FILE, RECOVERY_FLOOR_FILE, START_OFFSETS_FILE, SYNCED_METADATA,
 };
-use klamm_log::store::{StoreFault, StoreOp, Stored};
+use klamm_log::store::{READ_ERROR, StoreFault, StoreOp, Stored};
 use klamm_protocol::id::{LeaderEpoch, LogId, Offset};
 use klamm_protocol::passes;
 use klamm_sim::world::disk::Disk;
@@ -452,9 +452,8 @@ fn a_read_reports_corruption_only_if_it_keeps_failing() {
     for (failures, is_corrupt) in [(2, false), (3, true)] {
         node.disk.faults(|faults| faults.failing_reads = failures);
         let read = node.try_run(load(0, 60, 1 << 20));
-        assert!(
-            if is_corrupt { matches!(read, Err(StoreFault::Damaged { .. })) } else { read.is_ok() },
-            "{read:?}"
-        );
+        let is_read_error =
+            matches!(&read, Err(StoreFault::Damaged { why, .. }) if why.contains(READ_ERROR));
+        assert!(if is_corrupt { is_read_error } else { read.is_ok() }, "{read:?}");
     }
 }
