@@ -9,7 +9,8 @@
 //!
 //! A member of the ELR that has crashed may be running on an old copy of its disk. It is elected
 //! once a second member has reported, and only if its log is the longer one. If no other member has
-//! a readable log, it is compared with a member of the last known ELR.
+//! a readable log, it is compared with a member of the last known ELR. A member on a failed disk is
+//! awaited like one that is down, and only a corrupt one is not.
 //!
 //! A follower also reports when it has committed records that its leader lacks
 //! (docs/internals/adr/0027).
@@ -36,7 +37,7 @@ pub struct LogEnd {
     pub leader_epoch: LeaderEpoch,
     /// The epoch of the last record, or -1.
     pub last_epoch: LeaderEpoch,
-    /// `Offset::UNKNOWN` if the log is offline.
+    /// `Offset::UNKNOWN` if the log is offline. Without a `defect`, its directory has failed.
     pub offset: Offset,
     /// Why the log lacks records before its end, if it does.
     pub defect: Option<LogDefect>,
@@ -158,14 +159,16 @@ impl LogEnds {
             [only] => only,
             _ => return Some(state.elr.clone()),
         };
-        let is_offline = |member: &BrokerId| self.is_offline(image, id, *member);
-        if !state.elr.iter().filter(|member| **member != only.broker).all(is_offline) {
+        let is_corrupt = |member: &BrokerId| {
+            self.offline_log(image, id, *member).is_some_and(|end| end.defect.is_some())
+        };
+        if !state.elr.iter().filter(|member| **member != only.broker).all(is_corrupt) {
             return None;
         }
         let peers: Vec<BrokerId> = state.peers_of(only.broker).collect();
         let former = reported(&peers);
         let is_complete = !former.is_empty()
-            || peers.iter().all(|peer| is_offline(peer) || !image.brokers().contains_key(peer));
+            || peers.iter().all(|peer| is_corrupt(peer) || !image.brokers().contains_key(peer));
         let is_longer = |end: &&LogEnd| {
             end.defect.is_none() && (end.last_epoch, end.offset) > (only.last_epoch, only.offset)
         };
@@ -173,10 +176,10 @@ impl LogEnds {
             .then(|| former.iter().filter(is_longer).chain([&only]).map(|end| end.broker).collect())
     }
 
-    fn is_offline(&self, image: &Image, id: PartitionId, broker: BrokerId) -> bool {
+    fn offline_log(&self, image: &Image, id: PartitionId, broker: BrokerId) -> Option<&LogEnd> {
         self.0
             .get(&(id, broker))
-            .is_some_and(|end| end.is_current(image) && end.offset == Offset::UNKNOWN)
+            .filter(|end| end.is_current(image) && end.offset == Offset::UNKNOWN)
     }
 
     /// Whether no replica is eligible, and the reports suffice to choose one.
@@ -194,7 +197,7 @@ impl LogEnds {
         let can_be_spared = |member: &BrokerId| {
             // A broker that is not registered was removed by an operator.
             let Some(broker) = image.brokers().get(member) else { return true };
-            self.is_offline(image, id, *member)
+            self.offline_log(image, id, *member).is_some()
                 && broker.is_active()
                 && reported.len() >= state.min_isr(min_isr)
         };

@@ -48,11 +48,15 @@ impl Lifecycle {
             return;
         }
         let report = |partition: &&Partition| {
-            let (last_epoch, offset) = match &partition.role {
-                Role::Follower(follower) => (follower.log.epochs().latest(), follower.log.end()),
-                Role::Offline { loss: Loss::Log | Loss::Replaceable | Loss::Directory, .. } => {
-                    (None, Offset::UNKNOWN)
+            let (last_epoch, offset, is_corrupt) = match &partition.role {
+                Role::Follower(follower) => {
+                    let log = &follower.log;
+                    (log.epochs().latest(), log.end(), partition.has_corruption())
                 }
+                Role::Offline { loss: Loss::Log | Loss::Replaceable, .. } => {
+                    (None, Offset::UNKNOWN, true)
+                }
+                Role::Offline { loss: Loss::Directory, .. } => (None, Offset::UNKNOWN, false),
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,
             };
             let dropped = replicas
@@ -70,7 +74,7 @@ impl Lifecycle {
                 leader_epoch: image.partition(partition.id)?.leader_epoch,
                 last_epoch: last_epoch.unwrap_or(LeaderEpoch(-1)),
                 offset,
-                defect: repaired.or(partition.has_corruption().then_some(LogDefect::Corrupt)),
+                defect: repaired.or(is_corrupt.then_some(LogDefect::Corrupt)),
                 conflict: None,
             })
         };

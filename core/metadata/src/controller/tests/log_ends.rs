@@ -270,10 +270,9 @@ fn a_corrupt_replica_is_not_given_up_for_one_whose_log_cannot_be_compared_yet() 
     assert!(!state.can_spare(BrokerId(2), &brokers));
 }
 
-#[test]
-fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
+/// Both replicas are unverified members of the ELR.
+fn after_a_power_loss() -> (Cluster, PartitionId, LogEnds) {
     let mut c = Cluster::empty();
-    let mut ends = LogEnds::default();
     for id in 1..=2 {
         start_uncleanly(&mut c, id, 1);
     }
@@ -289,6 +288,20 @@ fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
         c.register(&request);
         c.send_heartbeat(id);
     }
+    (c, t, LogEnds::default())
+}
+
+#[test]
+fn a_crashed_replica_waits_for_one_on_a_failed_disk_but_not_for_a_corrupt_one() {
+    let (mut c, t, mut ends) = after_a_power_loss();
+    assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 5), (2, -1, -1)]), [None; 2]);
+    let corrupt = LogEnd { defect: Some(LogDefect::Corrupt), ..log_end(&c, t, (2, -1, -1)) };
+    assert_eq!(report(&mut c, &mut ends, corrupt), Some(1));
+}
+
+#[test]
+fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
+    let (mut c, t, mut ends) = after_a_power_loss();
     assert_eq!(report_all(&mut c, t, &mut ends, &[(1, 0, 9)]), [None]);
     c.fence(1);
     assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
@@ -299,9 +312,14 @@ fn a_crashed_replica_is_not_elected_because_the_longer_log_is_down_again() {
 #[test]
 fn a_crashed_replica_is_compared_with_one_that_has_left_the_elr() {
     let corrupt = Some(LogDefect::Corrupt);
-    for (offset, defect, leader) in
-        [(9, None, 1), (5, None, 2), (3, None, 2), (9, corrupt, 2), (-1, None, 2)]
-    {
+    for (offset, defect, leader) in [
+        (9, None, Some(1)),
+        (5, None, Some(2)),
+        (3, None, Some(2)),
+        (9, corrupt, Some(2)),
+        (-1, corrupt, Some(2)),
+        (-1, None, None),
+    ] {
         let mut c = Cluster::empty();
         let mut ends = LogEnds::default();
         for id in 1..=2 {
@@ -319,6 +337,6 @@ fn a_crashed_replica_is_compared_with_one_that_has_left_the_elr() {
         c.send_heartbeat(2);
         assert_eq!(report_all(&mut c, t, &mut ends, &[(2, 0, 5)]), [None]);
         let end = LogEnd { defect, ..log_end(&c, t, (1, 0, offset)) };
-        assert_eq!(report(&mut c, &mut ends, end), Some(leader), "{offset} {defect:?}");
+        assert_eq!(report(&mut c, &mut ends, end), leader, "{offset} {defect:?}");
     }
 }
