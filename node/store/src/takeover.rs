@@ -235,6 +235,7 @@ async fn replace_node_files(fs: &AnyFs, epoch: Option<i64>) -> io::Result<()> {
     }
 }
 
+/// Syncs even without `paths`: a killed takeover may have left changes that are not durable.
 async fn remove_durably(
     fs: &AnyFs,
     folder: &str,
@@ -244,5 +245,5 @@ async fn remove_durably(
     for path in &paths {
         remove_if_there(fs, path).await?;
     }
-    if paths.is_empty() { Ok(()) } else { sync_dir(fs, folder).await }
+    sync_dir(fs, folder).await
 }
