@@ -185,14 +185,17 @@ fn compaction(dirty: Offset, wall: i64, segment_bytes: u32, key_bytes: u64) -> S
 
 #[test]
 fn transactions_survive_a_takeover_that_a_crash_interrupts() {
-    for seed in 0..12_u64 {
+    for seed in 0..24_u64 {
         for completions in 0.. {
             let ((kafka, mut node), is_compacted) = (prepared(seed), seed.is_multiple_of(2));
             let is_complete =
                 node.slow.run(taking_over(&node, is_compacted), completions).is_some();
-            node.crash(completions % 4 != 0);
-            if node.disk.content(CLEANER_FILE).is_some() {
-                node.slow.block_on(taking_over(&node, is_compacted));
+            // A killed takeover leaves changes that only the next one makes durable.
+            for power in [seed < 12 && completions % 4 != 0, true] {
+                node.crash(power);
+                if node.disk.content(CLEANER_FILE).is_some() {
+                    node.slow.block_on(taking_over(&node, is_compacted));
+                }
             }
             assert_eq!(
                 node.disk.content("broker-epoch"),
