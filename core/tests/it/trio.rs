@@ -715,7 +715,7 @@ impl Trio {
         }
     }
 
-    /// Starts or stops failing a node's loads from the log in a folder.
+    /// Starts or stops failing the reads with which a node opens the log in a folder.
     pub(crate) fn fail_reads(&mut self, node: i32, folder: Option<&'static str>) {
         self.store_mut(node).faults.fails_reads = folder;
     }

@@ -7,6 +7,7 @@ pub mod leader;
 pub mod wait;
 
 use crate::log::Log;
+use crate::store::READ_ERROR;
 use follower::Follower;
 use isr::Isr;
 use klamm_config::Durability;
@@ -175,6 +176,12 @@ impl Role {
 }
 
 impl Partition {
+    /// Whether the log did not open because of a read error, so that it may be intact.
+    #[must_use]
+    pub fn has_read_error(&self) -> bool {
+        matches!(&self.role, Role::Offline { why, loss: Loss::Log } if why.contains(READ_ERROR))
+    }
+
     /// The name of the log's folder.
     #[must_use]
     pub fn folder(&self) -> String {

@@ -37,7 +37,7 @@ pub struct LogEnd {
     pub leader_epoch: LeaderEpoch,
     /// The epoch of the last record, or -1.
     pub last_epoch: LeaderEpoch,
-    /// `Offset::UNKNOWN` if the log is offline. Without a `defect`, its directory has failed.
+    /// `Offset::UNKNOWN` if the log is offline. Without a `defect`, its disk has failed.
     pub offset: Offset,
     /// Why the log lacks records before its end, if it does.
     pub defect: Option<LogDefect>,

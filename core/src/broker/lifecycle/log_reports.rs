@@ -54,7 +54,7 @@ impl Lifecycle {
                     (log.epochs().latest(), log.end(), partition.has_corruption())
                 }
                 Role::Offline { loss: Loss::Log | Loss::Replaceable, .. } => {
-                    (None, Offset::UNKNOWN, true)
+                    (None, Offset::UNKNOWN, !partition.has_read_error())
                 }
                 Role::Offline { loss: Loss::Directory, .. } => (None, Offset::UNKNOWN, false),
                 Role::Opening | Role::Leader(_) | Role::Offline { .. } => return None,

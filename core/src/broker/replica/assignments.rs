@@ -96,6 +96,8 @@ impl ReplicaManager {
             }
             Role::Follower(_) if self.is_repair_superseded(cx, image, id) => Some(directory::LOST),
             Role::Opening | Role::Offline { loss: Loss::DiskFull | Loss::Replaceable, .. } => None,
+            // The other eligible replica may be on an old copy of its disk.
+            Role::Offline { .. } if partition.has_read_error() && state.leader.is_none() => None,
             Role::Offline { loss: Loss::Log, .. } => {
                 let has_nothing_to_keep =
                     has_no_log(cx, &self.storage, partition) && state.has_only_former_members(me);

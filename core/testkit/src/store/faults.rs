@@ -3,7 +3,7 @@
 use super::MemoryStore;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::store::{READ_ERROR, StoreFault, StoreOp};
-use klamm_protocol::id::{DirId, LogId};
+use klamm_protocol::id::{DirId, LogId, Offset};
 use std::collections::BTreeSet;
 
 /// How the disks misbehave. By default they do not.
@@ -21,13 +21,20 @@ pub struct Faults {
     pub refuses_append: Option<String>,
     /// The topic whose logs cannot be loaded.
     pub refuses_loads: Option<&'static str>,
-    /// The folder whose loads meet an I/O error.
+    /// The folder whose log does not open because of an I/O error.
     pub fails_reads: Option<&'static str>,
     /// The most batches that a load returns, so that its caller must continue.
     pub batches_per_load: Option<usize>,
 }
 
 impl MemoryStore {
+    pub(super) fn check_reads(&self, folder: &str, at: Offset) -> Result<(), StoreFault> {
+        if self.faults.fails_reads == Some(folder) {
+            return Err(StoreFault::Damaged { at, why: READ_ERROR.to_owned() });
+        }
+        Ok(())
+    }
+
     /// Fails an operation that meets a fault.
     pub(super) fn check_faults(&mut self, op: &StoreOp) -> Result<(), StoreFault> {
         match *op {
@@ -42,12 +49,9 @@ impl MemoryStore {
             StoreOp::Append { log, .. }
             | StoreOp::Truncate { log, .. }
             | StoreOp::Restart { log, .. } => self.check_write(log, op),
-            StoreOp::Load { log, from, .. } => {
+            StoreOp::Load { log, .. } => {
                 let log = self.log(log)?;
                 self.check_online(log.dir)?;
-                if self.faults.fails_reads == Some(&log.name) {
-                    return Err(StoreFault::Damaged { at: from, why: READ_ERROR.to_owned() });
-                }
                 match self.faults.refuses_loads {
                     Some(topic) if log.name.starts_with(topic) => Err(StoreFault::Gone),
                     _ => Ok(()),

@@ -140,6 +140,7 @@ impl MemoryStore {
     /// Opens a log. Its producer snapshots outside its segments are removed.
     fn recover(&mut self, id: LogId) -> Result<Recovered, StoreFault> {
         let log = self.log(id)?;
+        self.check_reads(&log.name, log.base())?;
         let offsets = log.base()..=log.end();
         self.remove_files(id, |name| {
             snapshot_offset(name).is_some_and(|at| !offsets.contains(&at))

@@ -39,6 +39,25 @@ fn a_broker_on_an_old_copy_is_not_elected_over_an_intact_one() {
 }
 
 #[test]
+fn an_old_copy_waits_for_replicas_that_have_read_errors() {
+    let mut trio = with_records(&[], 4);
+    let copy = trio.copy_disks(1);
+    assert_eq!(trio.produce("t", 4, -1), E::NONE);
+    kill_all(&mut trio);
+    trio.restore_disks(1, copy);
+    [2, 3].into_iter().for_each(|node| trio.fail_reads(node, Some("t-0")));
+    NODES.iter().for_each(|node| trio.start(*node));
+    trio.advance(3 * SETTLED);
+    for node in [2, 3] {
+        trio.kill(node);
+        trio.fail_reads(node, None);
+        trio.start(node);
+        trio.advance(2 * SETTLED);
+    }
+    assert_records(&trio, "t", 8);
+}
+
+#[test]
 fn a_clean_restart_does_not_make_an_old_copy_electable() {
     let mut trio = with_records(&[], 4);
     let (leader, followers) = (trio.leader("t"), trio.followers("t"));
