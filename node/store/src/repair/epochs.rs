@@ -52,12 +52,13 @@ impl Directory {
     /// epoch checkpoint.
     pub(super) async fn correct_epochs(&self, folder: &str) -> io::Result<()> {
         for base in self.inventory(folder).await?.logs.into_keys() {
+            let file = self.fs.open(&Kind::Log.path(folder, base), Open::Existing).await?;
             for (at, header) in self.salvage(folder, base..ALL, LeaderEpoch(0)).await?.corrected {
-                let file = self.fs.open(&Kind::Log.path(folder, base), Open::Existing).await?;
                 let epoch = Bytes::copy_from_slice(&header.leader_epoch.0.to_be_bytes());
                 file.write_at((at + EPOCH_AT) as u64, &[epoch]).await?;
-                sync_file(&file).await?;
             }
+            // Also for the writes of an earlier repair that was killed.
+            sync_file(&file).await?;
         }
         Ok(())
     }

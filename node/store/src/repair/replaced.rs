@@ -79,11 +79,13 @@ impl Directory {
             let segment =
                 self.salvage_replaced(&replaced.path(folder), replaced.base..replaced.end).await?;
             let new = self.stage(folder, &pieces(&segment, offsets.clone())).await?;
-            fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
-            sync_dir(fs, folder).await?;
+            // The bound comes first. Otherwise an interruption would leave a corrupt batch above
+            // it, which a start truncates with all that follows.
             self.bounds.raise(folder, offsets.end, LeaderEpoch(-1)).await?;
             self.bounds.update(folder, |bound| bound.cleaned = CleanedSize::default()).await?;
             self.bounds.flush().await?;
+            fs.rename(&new, &Kind::Log.path(folder, offsets.start)).await?;
+            sync_dir(fs, folder).await?;
         }
         // The log had restarted below its first record.
         if segment.batches.is_empty() && inventory.logs.len() == 1 && *active < parts[0].1.start {

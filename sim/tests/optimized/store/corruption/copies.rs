@@ -164,6 +164,30 @@ fn a_repair_takes_nothing_from_a_replica_that_has_diverged_or_lost_the_same_batc
 }
 
 #[test]
+fn an_interrupted_restore_of_replaced_segments_hides_no_corrupt_batch() {
+    for completions in 0.. {
+        let mut node = filled("t-0");
+        node.corrupt(40, 0);
+        node.re_replicate(20);
+        node.crash(true);
+        let dir = node.lock();
+        let is_complete = node.slow.run(dir.restore_replaced("t-0"), completions).is_some();
+        drop(dir);
+        node.crash(completions % 2 == 0);
+        let dir = node.lock();
+        node.slow.block_on(async {
+            if dir.replaced_offsets("t-0").await.expect("readable").is_some() {
+                dir.restore_replaced("t-0").await.expect("restored");
+            }
+            assert!(dir.check("t-0").await.expect("readable").is_some(), "at {completions}");
+        });
+        if is_complete {
+            break;
+        }
+    }
+}
+
+#[test]
 fn a_repair_puts_replaced_segments_back() {
     for end in [0, 20, 30, 50] {
         let mut node = filled("t-0");
