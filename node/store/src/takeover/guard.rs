@@ -7,6 +7,7 @@
 use crate::format::io::{remove_if_there, sync_dir};
 use crate::format::names::LOCK_FILE;
 use crate::legacy;
+use crate::segment::layout::if_found;
 use klamm_config::quorum::METADATA_FOLDER;
 use klamm_protocol::id::DirId;
 use klamm_sys::fs::{AnyFs, Open};
@@ -57,6 +58,7 @@ pub async fn let_kafka_in(dirs: &[AnyFs]) -> Result<(), (DirId, io::Error)> {
     for (id, fs) in (0..).map(DirId).zip(dirs) {
         let path = format!("{METADATA_FOLDER}/{FILE}");
         remove_if_there(fs, &path).await.map_err(|error| (id, error))?;
+        if_found(sync_dir(fs, METADATA_FOLDER).await).map_err(|error| (id, error))?;
     }
     Ok(())
 }

@@ -81,13 +81,18 @@ enum Thread {
 }
 
 impl Disk {
-    /// The folder `root`, which is made (with its parents) if it is not there.
+    /// The folder `root`, which is created durably, with its parents, if it is missing.
     ///
     /// # Errors
     /// As the file system reports.
     pub fn new(root: impl Into<PathBuf>) -> io::Result<Self> {
         let root = root.into();
+        let absolute = std::path::absolute(&root)?;
+        let missing = absolute.ancestors().take_while(|folder| !folder.exists()).count();
         private::folder().recursive(true).create(&root)?;
+        for parent in absolute.ancestors().skip(1).take(missing) {
+            fs::File::open(parent)?.sync_all()?;
+        }
         Ok(Self::as_is(root))
     }
 
