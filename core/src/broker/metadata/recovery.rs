@@ -9,6 +9,7 @@ use super::MetadataManager;
 use crate::broker::config::SmallFiles;
 use crate::broker::context::{Context, Phase, StateFile, StoreOutcome, Version};
 use crate::broker::replica::{METADATA, ReplicaManager};
+use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::Log;
 use klamm_log::log::checkpoint::{RECOVERY_FLOOR_FILE, SYNCED_METADATA, decode_tail, encode_tail};
 use klamm_log::store::READ_ERROR;
@@ -73,7 +74,8 @@ impl MetadataManager {
         // Shared storage can fail the reads of all voters at once, which must not drop their logs.
         if why.contains(READ_ERROR) {
             return cx.halt_on_metadata(format!(
-                "{why}. Nothing was changed: check the disk, and start again"
+                "{why}. The log was kept. If the error persists and the other controllers have a \
+                 leader, move the segment with that offset out of {METADATA_FOLDER}"
             ));
         }
         let opened =
