@@ -49,8 +49,10 @@ impl Elect {
         }
         let mut losses = Vec::new();
         for (part, partition) in all.filter(|(part, _)| parts.contains(part)) {
-            let is_online =
-                |id: &BrokerId| metadata.brokers.iter().any(|broker| broker.node_id == *id);
+            let is_online = |id: &BrokerId| {
+                metadata.brokers.iter().any(|broker| broker.node_id == *id)
+                    && !partition.offline_replicas.contains(id)
+            };
             let (online, offline): (Vec<_>, Vec<_>) =
                 partition.replica_nodes.iter().copied().partition(is_online);
             if self.unclean && online.is_empty() {
