@@ -136,8 +136,10 @@ fn a_replica_in_a_missing_directory_does_not_lead_whatever_its_reported_director
         trio.stop_dropping();
         trio.start_without_topics(follower);
         trio.advance(Duration::from_secs(20));
-        trio.kill(leader);
+        // After a crash it would wait for the missing directory, because it may be on an old copy.
+        trio.stop(leader);
         trio.advance(Duration::from_secs(40));
+        trio.mark_clean(leader);
         trio.start(leader);
         trio.advance(Duration::from_secs(20));
         let states = [leader, follower].map(|node| trio.state(node, "t"));
