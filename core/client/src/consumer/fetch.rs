@@ -5,6 +5,7 @@
 
 use klamm_protocol::collections::{SharedSort as _, SortedMap};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::group::Group;
 use super::{CallContext, Consumer, Event, Isolation, Position};
@@ -23,46 +24,80 @@ use klamm_protocol::{Request, Response};
 /// The fetch offset and leader epoch of each partition to fetch from one replica.
 type FetchPositions = SortedMap<TopicPartition, (Offset, LeaderEpoch)>;
 
+/// What there is to fetch from one replica.
+#[derive(Default)]
+struct Fetchable {
+    positions: FetchPositions,
+    /// One of these partitions is known to have more records.
+    has_backlog: bool,
+    /// Another partition is left out only until the application has taken its buffered records.
+    has_full_buffer: bool,
+}
+
 impl Consumer {
     /// Sends a fetch to each leader or preferred replica that has fetchable partitions and no fetch
     /// in flight.
     pub(super) fn fetch(&mut self, now: Instant) {
-        let prefetch_bytes = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
-        let mut by_replica: SortedMap<BrokerId, FetchPositions> = SortedMap::new();
-        // Refresh the metadata if a partition has no leader or its preferred replica is unknown.
-        let mut leaderless = false;
-        let mut is_replica_unknown = false;
-        for (part, state) in &self.parts {
-            let Some(next) = state.fetch_offset(now, prefetch_bytes.max(1)) else { continue };
-            match self.cluster.metadata().leader(part) {
-                Some((leader, epoch)) => {
-                    let epoch = if state.enforces_epoch() { epoch.max(state.epoch) } else { epoch };
-                    let preferred = state
-                        .preferred
-                        .filter(|(_, until)| now < *until)
-                        .map(|(replica, _)| replica);
-                    let known = preferred
-                        .filter(|replica| self.cluster.metadata().brokers().contains_key(replica));
-                    is_replica_unknown |= preferred.is_some() && known.is_none();
-                    by_replica
-                        .entry(known.unwrap_or(leader))
-                        .or_default()
-                        .insert(part.clone(), (next, epoch));
-                }
-                None => leaderless = true,
+        let max_wait = self.config.fetch_max_wait;
+        for (replica, fetchable) in self.fetchable(now) {
+            if fetchable.positions.is_empty() {
+                continue;
             }
-        }
-        if leaderless || is_replica_unknown {
-            self.cluster.invalidate();
-        }
-        for (replica, requested) in by_replica {
-            if !self.fetching.contains(&replica) {
-                self.fetch_from(now, replica, &requested);
+            if fetchable.has_backlog || !fetchable.has_full_buffer {
+                self.fetch_from(now, replica, &fetchable.positions, max_wait);
+            } else if self.fetched_at.get(&replica).is_none_or(|at| now.since(*at) >= max_wait) {
+                // A long poll would hold up the partition that is left out. The others go with its
+                // next fetch, or without waiting if the application is slow. That needs no timer,
+                // because each poll leads here.
+                self.fetch_from(now, replica, &fetchable.positions, Duration::ZERO);
             }
         }
     }
 
-    fn fetch_from(&mut self, now: Instant, replica: BrokerId, requested: &FetchPositions) {
+    /// Groups the partitions by replica, for the replicas without a fetch in flight.
+    fn fetchable(&mut self, now: Instant) -> SortedMap<BrokerId, Fetchable> {
+        let prefetch_bytes = usize::try_from(self.config.partition_max_bytes).unwrap_or(0) / 2;
+        let metadata = self.cluster.metadata();
+        let mut by_replica: SortedMap<BrokerId, Fetchable> = SortedMap::new();
+        // Whether a partition has no leader, or its preferred replica is unknown.
+        let mut is_metadata_stale = false;
+        for (part, state) in &self.parts {
+            let Some(next) = state.fetch_offset(now) else { continue };
+            let is_full = state.buffered_bytes() >= prefetch_bytes.max(1);
+            let Some((leader, epoch)) = metadata.leader(part) else {
+                is_metadata_stale |= !is_full;
+                continue;
+            };
+            let preferred =
+                state.preferred.filter(|(_, until)| now < *until).map(|(replica, _)| replica);
+            let known = preferred.filter(|replica| metadata.brokers().contains_key(replica));
+            is_metadata_stale |= !is_full && preferred != known;
+            let replica = known.unwrap_or(leader);
+            if self.fetching.contains(&replica) {
+                continue;
+            }
+            let fetchable = by_replica.entry(replica).or_default();
+            if is_full {
+                fetchable.has_full_buffer = true;
+                continue;
+            }
+            let epoch = if state.enforces_epoch() { epoch.max(state.epoch) } else { epoch };
+            fetchable.positions.insert(part.clone(), (next, epoch));
+            fetchable.has_backlog |= Some(next) < state.high_watermark;
+        }
+        if is_metadata_stale {
+            self.cluster.invalidate();
+        }
+        by_replica
+    }
+
+    fn fetch_from(
+        &mut self,
+        now: Instant,
+        replica: BrokerId,
+        requested: &FetchPositions,
+        max_wait: Duration,
+    ) {
         let peer = Peer::Broker(replica);
         let Some(Ok(version)) = self.cluster.ready(now, peer, Versions::FETCH) else { return };
         let mut topics: Vec<FetchTopic> = Vec::new();
@@ -89,7 +124,7 @@ impl Consumer {
             topics.last_mut().expect("one was just pushed").partitions.push(partition);
         }
         let request = FetchRequest {
-            max_wait_ms: i32::try_from(self.config.fetch_max_wait.as_millis()).unwrap_or(i32::MAX),
+            max_wait_ms: i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX),
             min_bytes: self.config.fetch_min_bytes,
             max_bytes: self.config.fetch_max_bytes,
             isolation_level: i8::from(self.config.isolation == Isolation::ReadCommitted),
@@ -98,6 +133,7 @@ impl Consumer {
             ..Default::default()
         };
         self.fetching.insert(replica);
+        self.fetched_at.insert(replica, now);
         let requested =
             requested.iter().map(|(part, (offset, _))| (part.clone(), *offset)).collect();
         self.cluster.send(
@@ -105,7 +141,7 @@ impl Consumer {
             peer,
             version,
             Request::Fetch(request),
-            self.config.fetch_max_wait,
+            max_wait,
             CallContext::Fetch { broker: replica, requested },
         );
     }

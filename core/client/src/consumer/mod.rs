@@ -291,6 +291,8 @@ pub struct Consumer {
     parts: SortedMap<TopicPartition, Part>,
     /// Brokers with a fetch in flight.
     fetching: BTreeSet<BrokerId>,
+    /// When the last fetch was sent to each broker.
+    fetched_at: SortedMap<BrokerId, Instant>,
     /// How many records the application waits for.
     demand: Option<usize>,
     /// Since when the application has been processing records.
@@ -316,6 +318,7 @@ impl Consumer {
             cluster,
             parts: SortedMap::new(),
             fetching: BTreeSet::new(),
+            fetched_at: SortedMap::new(),
             demand: None,
             processing_since: None,
             last_delivered: None,

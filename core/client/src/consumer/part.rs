@@ -104,10 +104,14 @@ impl Part {
         self.failures < EPOCH_FAILURES_MAX
     }
 
-    /// The offset to fetch from, if fewer than `prefetch_bytes` bytes are buffered.
-    pub(super) fn fetch_offset(&self, now: Instant, prefetch_bytes: usize) -> Option<Offset> {
+    /// The offset to fetch from, unless the partition is paused or backing off.
+    pub(super) fn fetch_offset(&self, now: Instant) -> Option<Offset> {
         let Position::At { next } = self.position else { return None };
-        (!self.paused && self.backoff_until <= now && self.bytes < prefetch_bytes).then_some(next)
+        (!self.paused && self.backoff_until <= now).then_some(next)
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Buffers the batches fetched at `from`. Ignored if the position has changed since.

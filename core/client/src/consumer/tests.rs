@@ -160,6 +160,48 @@ fn records_are_delivered_only_on_poll_and_up_to_the_limit() {
     }
 }
 
+/// One broker. Partition 0 has 20 batches, each of which fills the buffer, and partition 1 is empty.
+fn backlog_beside_an_empty_partition() -> World<Consumer> {
+    let mut cluster = Fake::new(1, &[("t", 2)]);
+    (0..20).for_each(|_| cluster.write("t", 0, 1, &["a", "b"]));
+    let mut config = Config { partition_max_bytes: 1, ..config() };
+    config.common.bootstrap.truncate(1);
+    let mut world = world(vec![config], cluster);
+    world.app(assign(&[("t", 0), ("t", 1)]));
+    world.run(100);
+    world
+}
+
+#[test]
+fn a_long_poll_of_finished_partitions_does_not_hold_up_a_backlog() {
+    let mut world = backlog_beside_an_empty_partition();
+    for batches in 1..=20 {
+        world.app(POLL);
+        world.run(10);
+        assert_eq!(values(&world, "t", 0).len(), 2 * batches);
+    }
+}
+
+#[test]
+fn a_full_buffer_neither_starves_other_partitions_nor_causes_busy_polling() {
+    let mut world = backlog_beside_an_empty_partition();
+    let fetches =
+        |world: &World<Consumer>| world.seen.iter().filter(|(api, _)| *api == "Fetch").count();
+    // An input that takes no records.
+    let command = Command::Resume { parts: BTreeSet::new() };
+    for _ in 0..120 {
+        world.app(command.clone());
+        world.run(10);
+    }
+    assert_eq!(fetches(&world), 3, "one for each `fetch.max.wait.ms`");
+    world.cluster.write("t", 1, 1, &["x"]);
+    world.run(500);
+    world.app(command);
+    world.run(10);
+    world.app(POLL);
+    assert_eq!(values(&world, "t", 1), ["x"]);
+}
+
 #[test]
 fn resets_and_seeks_set_the_position() {
     passes!("consumer: no record at or after the target timestamp");
