@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::io::{Read as _, Write as _};
 
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 
 use super::batch::Compression;
 
@@ -94,9 +94,12 @@ fn lz4() -> lz4_flex::frame::FrameEncoder<Vec<u8>> {
 fn put_snappy_blocks(plain: &[u8], out: &mut Vec<u8>) {
     let mut encoder = snap::raw::Encoder::new();
     for block in plain.chunks(XERIAL_BLOCK) {
-        let compressed = encoder.compress_vec(block).expect("a block is far below snappy's 4 GiB");
-        out.put_u32(u32::try_from(compressed.len()).expect("a compressed block is small"));
-        out.put_slice(&compressed);
+        let start = out.len();
+        out.resize(start + 4 + snap::raw::max_compress_len(block.len()), 0);
+        let (prefix, room) = out[start..].split_at_mut(4);
+        let len = encoder.compress(block, room).expect("a block is far below snappy's 4 GiB");
+        prefix.copy_from_slice(&u32::try_from(len).expect("a block is small").to_be_bytes());
+        out.truncate(start + 4 + len);
     }
 }
 
