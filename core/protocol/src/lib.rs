@@ -8,6 +8,7 @@
 
 pub mod address;
 pub mod assign;
+pub mod checksum;
 #[expect(missing_docs, reason = "each method behaves like its namesake in `std`")]
 pub mod collections;
 pub mod error;

@@ -29,7 +29,8 @@ use klamm_protocol::id::{DirId, LeaderEpoch, LogId, Offset, Uuid};
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::wire::batch::Batch;
 
-pub use klamm_protocol::region::{Checksum, Region};
+pub use klamm_protocol::checksum::Checksum;
+pub use klamm_protocol::region::Region;
 
 /// One operation. Names are relative to a log directory and never contain `..`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -5,6 +5,7 @@ use super::layout::SegmentName;
 use super::{RemoteSegment, seal, unseal};
 use crate::log::aborted::AbortedTxn;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use klamm_protocol::checksum::Checksum;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::{LeaderEpoch, Offset, ProducerId};
 use klamm_protocol::time::Timestamp;
@@ -14,8 +15,9 @@ use std::ops::Range;
 pub(super) const MAGIC: &[u8; 4] = b"KLS1";
 const BLOCK_ENTRY: usize = 8 + 4 + 8 + 4;
 const ABORTED_ENTRY: usize = 3 * 8;
-/// Smaller batches are copied together, because each piece of an upload has a cost.
-const PIECE_BYTES: usize = 64 << 10;
+/// Batches that are smaller on average are copied together, because each piece of an upload has a
+/// cost.
+const PIECE_BYTES: usize = 8 << 10;
 
 /// Whole batches that are downloaded and verified together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub struct Block {
     pub bytes: Range<u64>,
     /// The largest timestamp of its records.
     pub max_timestamp: Timestamp,
-    crc: u32,
+    checksum: Checksum,
 }
 
 impl Block {
@@ -36,7 +38,7 @@ impl Block {
 
     /// Whether `content` has the block's length and checksum.
     pub fn matches(&self, content: &[u8]) -> bool {
-        content.len() as u64 == self.len() && crc32c::crc32c(content) == self.crc
+        content.len() as u64 == self.len() && Checksum::of(content) == self.checksum
     }
 }
 
@@ -65,7 +67,7 @@ impl Index {
                 offsets,
                 bytes,
                 max_timestamp: Timestamp(entry.get_i64()),
-                crc: entry.get_u32(),
+                checksum: Checksum::from_value(entry.get_u32()),
             }
         };
         let blocks: Vec<Block> =
@@ -164,7 +166,7 @@ impl SegmentBuilder {
         self.aborted
             .extend(aborted.iter().filter(|txn| txn.first < end).map(|txn| (txn.last, *txn)));
         let pieces: Vec<&Bytes> = batches.iter().flat_map(Batch::pieces).collect();
-        if pieces.iter().all(|piece| piece.len() >= PIECE_BYTES) {
+        if pieces.iter().map(|piece| piece.len()).sum::<usize>() >= pieces.len() * PIECE_BYTES {
             self.pieces.extend(pieces.into_iter().cloned());
         } else {
             self.pieces.push(
@@ -189,14 +191,14 @@ impl SegmentBuilder {
                 offsets: offset..offset,
                 bytes: position..position,
                 max_timestamp: Timestamp::NONE,
-                crc: 0,
+                checksum: Checksum::default(),
             });
         }
         let block = self.blocks.last_mut().expect("added above");
         block.offsets.end = header.next_offset();
         block.bytes.end = position + u64::from(header.bytes);
         block.max_timestamp = block.max_timestamp.max(header.max_timestamp);
-        block.crc = batch.pieces().fold(block.crc, |crc, piece| crc32c::crc32c_append(crc, piece));
+        header.add_batch_to(&mut block.checksum);
         self.epochs.get_or_insert((header.leader_epoch, header.leader_epoch)).1 =
             header.leader_epoch;
     }
@@ -218,7 +220,7 @@ impl SegmentBuilder {
             index.put_i64(block.offsets.end.0);
             index.put_u32(small(block.len()));
             index.put_i64(block.max_timestamp.0);
-            index.put_u32(block.crc);
+            index.put_u32(block.checksum.value());
         }
         for txn in self.aborted.values() {
             index.put_i64(txn.producer.0);

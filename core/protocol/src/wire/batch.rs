@@ -5,6 +5,7 @@
 //! fresh bytes before the untouched network buffer. Source: Kafka's `DefaultRecordBatch`. Never
 //! decodes a record: that is `record.rs`.
 
+use crate::checksum::Checksum;
 use crate::id::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::time::Timestamp;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -254,6 +255,12 @@ impl BatchHeader {
     pub fn is_idempotent(&self) -> bool {
         self.producer_id != ProducerId::NONE
     }
+
+    /// Adds all bytes of a verified batch to `checksum`, without reading its records again.
+    pub fn add_batch_to(&self, checksum: &mut Checksum) {
+        checksum.update(&self.encode()[..CRC_FROM]);
+        checksum.join(self.crc, self.bytes - CRC_FROM as u32);
+    }
 }
 
 /// A complete batch whose checksum was valid when it was created. Cheap to clone.
@@ -288,7 +295,7 @@ impl Batch {
         if bytes.len() < length {
             return Err(BadBatch::Short);
         }
-        let actual = crc_fast::crc32_iscsi(&bytes[CRC_FROM..length]);
+        let actual = Checksum::of(&bytes[CRC_FROM..length]).value();
         if actual != header.crc {
             return Err(BadBatch::Crc { stored: header.crc, actual });
         }
@@ -393,20 +400,17 @@ impl Batch {
         })
     }
 
-    fn with_header(&self, mut header: BatchHeader) -> Self {
-        let old = self.head.len();
-        let records = if old >= HEADER_BYTES {
-            self.body.clone()
-        } else {
-            self.body.slice(HEADER_BYTES - old..)
-        };
-        let mut checked = BytesMut::with_capacity(HEADER_BYTES - CRC_FROM);
-        header.put_checked(&mut checked);
-        header.crc = crc32c::crc32c_append(crc32c::crc32c(&checked), &records);
-        let mut head = BytesMut::with_capacity(HEADER_BYTES);
-        header.put_unchecked(&mut head);
-        head.put_slice(&checked);
-        Self { header, head: head.freeze(), body: records }
+    /// The same records under another header, whose checksum is filled in. The records are neither
+    /// copied nor read.
+    pub(super) fn with_header(&self, mut header: BatchHeader) -> Self {
+        let records = self.records();
+        // A CRC is linear: that of the batch changes by the difference of the headers' CRCs,
+        // shifted past the records.
+        let difference = self.header.checksum().value() ^ header.checksum().value();
+        let mut checksum = Checksum::from_value(difference);
+        checksum.join(self.header.crc, self.header.bytes - HEADER_BYTES as u32);
+        header.crc = checksum.value();
+        Self { header, head: Bytes::copy_from_slice(&header.encode()), body: records }
     }
 
     /// Its bytes in order, in at most two pieces.
@@ -422,15 +426,14 @@ impl Batch {
 }
 
 impl BatchHeader {
-    fn put_unchecked(&self, out: &mut BytesMut) {
+    fn encode(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        let mut out = &mut bytes[..];
         out.put_i64(self.base_offset.0);
         out.put_u32(self.bytes - PREFIX_BYTES as u32);
         out.put_i32(self.leader_epoch.0);
         out.put_i8(2);
         out.put_u32(self.crc);
-    }
-
-    fn put_checked(&self, out: &mut BytesMut) {
         out.put_i16(self.attributes);
         out.put_i32(self.last_offset_delta);
         out.put_i64(self.base_timestamp.0);
@@ -439,6 +442,12 @@ impl BatchHeader {
         out.put_i16(self.producer_epoch.0);
         out.put_i32(self.base_sequence.0);
         out.put_i32(self.records);
+        bytes
+    }
+
+    /// The checksum of its fields that the batch's checksum covers.
+    fn checksum(&self) -> Checksum {
+        Checksum::of(&self.encode()[CRC_FROM..])
     }
 }
 
@@ -450,14 +459,10 @@ pub fn build(header: BatchHeader, records: &[u8]) -> Batch {
         bytes: u32::try_from(HEADER_BYTES + records.len()).expect("a batch is below 4 GiB"),
         ..header
     };
-    let mut checked = BytesMut::with_capacity(HEADER_BYTES - CRC_FROM + records.len());
-    header.put_checked(&mut checked);
-    checked.put_slice(records);
-    header.crc = crc32c::crc32c(&checked);
-    let mut whole = BytesMut::with_capacity(HEADER_BYTES + records.len());
-    header.put_unchecked(&mut whole);
-    whole.put_slice(&checked);
-    Batch { header, head: Bytes::new(), body: whole.freeze() }
+    let mut checksum = header.checksum();
+    checksum.update(records);
+    header.crc = checksum.value();
+    Batch { header, head: Bytes::new(), body: [&header.encode(), records].concat().into() }
 }
 
 /// How many batches of each producer are retained. A client has at most this many in flight.
@@ -515,6 +520,18 @@ mod tests {
             assert_eq!(read.header().base_offset, Offset(10));
             assert_eq!(stamped.records(), read.records());
         }
+    }
+
+    #[test]
+    fn the_checksum_of_batches_follows_from_their_headers() {
+        let batches = [
+            sample(),
+            sample().stamp(Offset(2), LeaderEpoch(1)),
+            sample().append_time(Timestamp(5)),
+        ];
+        let mut checksum = Checksum::default();
+        batches.iter().for_each(|batch| batch.header().add_batch_to(&mut checksum));
+        assert_eq!(checksum.value(), crc32c::crc32c(&batches.each_ref().map(whole).concat()));
     }
 
     #[test]

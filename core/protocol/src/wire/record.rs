@@ -3,7 +3,7 @@
 //! Never checks a batch's checksum or places it in a log: that is `batch.rs`. Source: Kafka's
 //! `DefaultRecord`.
 
-use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::batch::{self, Batch, BatchHeader, Compression, HEADER_BYTES};
 use super::compress::{self, BadCompression};
@@ -181,7 +181,7 @@ impl BatchBuilder {
     }
 }
 
-/// The same records under another identity, as after an epoch bump (KIP-360). Copies the batch.
+/// The same records under another identity, as after an epoch bump (KIP-360).
 #[must_use]
 pub fn reidentify(batch: &Batch, identity: Identity) -> Batch {
     let header = BatchHeader {
@@ -190,18 +190,13 @@ pub fn reidentify(batch: &Batch, identity: Identity) -> Batch {
         base_sequence: identity.sequence,
         ..*batch.header()
     };
-    batch::build(header, &batch.records())
+    batch.with_header(header)
 }
 
-/// The same batch as part of its producer's transaction. Copies the batch.
+/// The same batch as part of its producer's transaction.
 pub fn into_transaction(batch: &Batch) -> Batch {
-    batch::build(
-        BatchHeader {
-            attributes: batch.header().attributes | batch::TRANSACTIONAL,
-            ..*batch.header()
-        },
-        &batch.records(),
-    )
+    let attributes = batch.header().attributes | batch::TRANSACTIONAL;
+    batch.with_header(BatchHeader { attributes, ..*batch.header() })
 }
 
 pub(super) fn put_record(
@@ -210,19 +205,46 @@ pub(super) fn put_record(
     offset_delta: i32,
     payload: &Payload,
 ) {
-    let mut body = BytesMut::with_capacity(record_bytes(payload));
-    body.put_i8(0);
-    put_varint(&mut body, timestamp_delta);
-    put_varint(&mut body, i64::from(offset_delta));
-    put_nullable(&mut body, payload.key.as_ref());
-    put_nullable(&mut body, payload.value.as_ref());
-    put_varint(&mut body, signed(payload.headers.len()));
-    for header in &payload.headers {
-        put_nullable(&mut body, Some(&header.name));
-        put_nullable(&mut body, header.value.as_ref());
+    let mut length = Length(0);
+    put_fields(&mut length, timestamp_delta, offset_delta, payload);
+    put_varint(out, signed(length.0));
+    put_fields(out, timestamp_delta, offset_delta, payload);
+}
+
+/// Takes the encoding of a record. A record starts with its length, so it is encoded twice: to
+/// measure it, and to write it.
+pub(super) trait Sink {
+    fn push(&mut self, bytes: &[u8]);
+}
+
+struct Length(usize);
+
+impl Sink for Length {
+    #[inline]
+    fn push(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len();
     }
-    put_varint(out, signed(body.len()));
-    out.put_slice(&body);
+}
+
+impl Sink for BytesMut {
+    #[inline]
+    fn push(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
+}
+
+fn put_fields(out: &mut impl Sink, timestamp_delta: i64, offset_delta: i32, payload: &Payload) {
+    // The record's attributes: none is in use.
+    out.push(&[0]);
+    put_varint(out, timestamp_delta);
+    put_varint(out, i64::from(offset_delta));
+    put_nullable(out, payload.key.as_ref());
+    put_nullable(out, payload.value.as_ref());
+    put_varint(out, signed(payload.headers.len()));
+    for header in &payload.headers {
+        put_nullable(out, Some(&header.name));
+        put_nullable(out, header.value.as_ref());
+    }
 }
 
 /// An upper bound of a record's size: every varint that may be long is counted as long.
@@ -233,10 +255,11 @@ fn record_bytes(payload: &Payload) -> usize {
     5 + 1 + 10 + 5 + nullable(payload.key.as_ref()) + nullable(payload.value.as_ref()) + 5 + headers
 }
 
-fn put_nullable(out: &mut BytesMut, bytes: Option<&Bytes>) {
+#[inline]
+fn put_nullable(out: &mut impl Sink, bytes: Option<&Bytes>) {
     let Some(bytes) = bytes else { return put_varint(out, -1) };
     put_varint(out, signed(bytes.len()));
-    out.put_slice(bytes);
+    out.push(bytes);
 }
 
 fn signed(length: usize) -> i64 {
@@ -244,13 +267,14 @@ fn signed(length: usize) -> i64 {
 }
 
 /// Kafka's signed varint: zigzag, seven bits a byte, lowest first.
-pub(super) fn put_varint(out: &mut BytesMut, value: i64) {
+#[inline]
+pub(super) fn put_varint(out: &mut impl Sink, value: i64) {
     let mut rest = ((value << 1) ^ (value >> 63)).cast_unsigned();
     while rest >= 0x80 {
-        out.put_u8(rest as u8 | 0x80);
+        out.push(&[rest as u8 | 0x80]);
         rest >>= 7;
     }
-    out.put_u8(rest as u8);
+    out.push(&[rest as u8]);
 }
 
 /// The records of a batch, decoded one by one. Ends after the first error.
@@ -444,6 +468,8 @@ mod tests {
         );
         assert_eq!(renamed.header().producer_epoch, ProducerEpoch(2));
         assert_eq!(read(&renamed), read(&batch));
+        assert_eq!(renamed.records().as_ptr(), batch.records().as_ptr(), "they are not copied");
+        assert_eq!(renamed.header(), batch::build(*renamed.header(), &batch.records()).header());
     }
 
     #[test]

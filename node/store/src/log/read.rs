@@ -348,15 +348,14 @@ impl Verifier<'_> {
             Check::Batches(checksum) => {
                 // With equal chunks, the last one does not reach far beyond the region.
                 window.set_chunk(len.div_ceil(len.div_ceil(VERIFIED_BYTES)));
-                let mut extended = **checksum;
-                let actual = window.compute_crc(position, header, &mut extended).await?;
+                let actual = window.compute_crc(position, header).await?;
                 let is_valid = actual == header.crc;
                 mutant!(CorruptBatchSent, let is_valid = is_valid || !self.log.is_metadata());
                 mutant!(CorruptMetadataSent, let is_valid = is_valid || self.log.is_metadata());
                 if !is_valid {
                     return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
                 }
-                **checksum = extended;
+                header.add_batch_to(checksum);
                 // The next batch may be outside the region, so only its header is read, unless
                 // small batches make that wasteful.
                 if header.bytes as usize >= WALK_BYTES {

@@ -108,41 +108,37 @@ impl Window {
     /// The header of the batch at `position`, its checksum compared.
     pub(crate) async fn checked(&mut self, position: u64) -> Result<BatchHeader, Unreadable> {
         let header = self.header(position).await?;
-        let actual = self.crc(position, &header, PIECE_BYTES, |_| {}).await?;
+        let actual = self.crc(position, &header, PIECE_BYTES).await?;
         if actual != header.crc {
             return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
         }
         Ok(header)
     }
 
-    /// Computes the CRC of the batch at `position`, which must still have `header`, and adds its
-    /// bytes to `region`. It holds one chunk at a time.
+    /// Computes the CRC of the batch at `position`, which must still have `header`. It holds one
+    /// chunk at a time.
     pub(crate) async fn compute_crc(
         &mut self,
         position: u64,
         header: &BatchHeader,
-        region: &mut Checksum,
     ) -> Result<u32, Unreadable> {
-        let head = self.bytes(position, HEADER_BYTES).await?;
-        let again = BatchHeader::read(&head).map_err(Unreadable::Bad)?;
+        let again = BatchHeader::read(&self.bytes(position, HEADER_BYTES).await?)
+            .map_err(Unreadable::Bad)?;
         if again != *header {
             return Err(Unreadable::Misplaced {
                 base: again.base_offset,
                 after: header.base_offset,
             });
         }
-        region.update(&head[..CRC_FROM]);
-        drop(head);
-        self.crc(position, header, self.chunk, |piece| region.update(piece)).await
+        self.crc(position, header, self.chunk).await
     }
 
-    /// Reads at most `piece_bytes` at a time, and shows each piece to `visit`.
+    /// Reads at most `piece_bytes` at a time.
     async fn crc(
         &mut self,
         position: u64,
         header: &BatchHeader,
         piece_bytes: usize,
-        mut visit: impl FnMut(&[u8]),
     ) -> Result<u32, Unreadable> {
         let end = position + u64::from(header.bytes);
         let (mut at, mut checksum) = (position + CRC_FROM as u64, Checksum::default());
@@ -151,9 +147,7 @@ impl Window {
             let piece_end =
                 if buffered.contains(&at) { buffered.end } else { at + piece_bytes as u64 };
             let len = usize::try_from(piece_end.min(end) - at).expect("a batch is below 4 GiB");
-            let piece = self.bytes(at, len).await?;
-            checksum.update(&piece);
-            visit(&piece);
+            checksum.update(&self.bytes(at, len).await?);
             at += len as u64;
         }
         Ok(checksum.value())
