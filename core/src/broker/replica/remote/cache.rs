@@ -581,8 +581,8 @@ impl BlockCache {
         (bytes.end - bytes.start).div_ceil(self.block_bytes)
     }
 
-    /// The indexes reach one segment further than the blocks, so that a segment's end causes no
-    /// pause.
+    /// A block's download needs its index, and each takes a round trip. So the indexes come first,
+    /// and reach twice as far as the `depth` blocks.
     fn read_ahead(
         &mut self,
         cx: &mut Context,
@@ -594,26 +594,26 @@ impl BlockCache {
         let kept = self.entries.values().filter(|entry| entry.is_held(cx.now()));
         let mut room =
             self.read_ahead_bytes_max().saturating_sub(kept.map(|entry| self.charge(entry)).sum());
+        let segments =
+            manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end);
+        let mut indexed = 0;
+        for segment in segments.clone() {
+            let key = Key { id, is_block: false, base: segment.base };
+            let is_requested = self.keep_ahead(cx.now(), key)
+                || self.prefetch(cx, vec![(key, Entry::index(dir, segment))], &mut room);
+            if segment.base > ahead.start {
+                indexed += self.blocks_in(&(0..segment.bytes.into()));
+            }
+            if !is_requested || indexed >= 2 * depth {
+                break;
+            }
+        }
         let mut left = depth;
         let run_bytes = depth.min(RUN) * self.block_bytes;
-        // Blocks after a missing index are not requested: they would count as those of another
-        // client.
-        let mut lacks_index = false;
-        for segment in
-            manifest.segments_from(ahead.start).take_while(|segment| segment.base < ahead.end)
-        {
-            let key = Key { id, is_block: false, base: segment.base };
-            if !(self.keep_ahead(cx.now(), key)
-                || self.prefetch(cx, vec![(key, Entry::index(dir, segment))], &mut room))
-                || left == 0
-            {
-                return;
-            }
-            let Some(index) = self.index(id, segment).filter(|_| !lacks_index).cloned() else {
-                lacks_index = true;
-                left = left.saturating_sub(self.blocks_in(&(0..segment.bytes.into())));
-                continue;
-            };
+        for segment in segments {
+            // Blocks after a missing index are not requested: they would count as those of another
+            // client.
+            let Some(index) = self.index(id, segment).cloned() else { return };
             let blocks = index.blocks_from(ahead.start);
             let blocks = &blocks[..blocks
                 .partition_point(|block| block.offsets.start < ahead.end.min(segment.end))];
@@ -644,7 +644,7 @@ impl BlockCache {
                 left = left
                     .saturating_sub(group.iter().map(|block| self.blocks_in(&block.bytes)).sum());
                 if left == 0 {
-                    break;
+                    return;
                 }
             }
         }
@@ -702,3 +702,6 @@ impl BlockCache {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
