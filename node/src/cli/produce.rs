@@ -19,10 +19,11 @@ use klamm_net::client::driver::{Client, Machine};
 use klamm_protocol::error::ErrorCode;
 use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::Timestamp;
-use klamm_protocol::wire::batch::Compression;
+use klamm_protocol::wire::batch::{Compression, HEADER_BYTES};
 use klamm_protocol::wire::record::{Header, Payload};
 use klamm_sys::clock::Clock;
 use lines::Lines;
+use memchr::memmem;
 use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -381,28 +382,52 @@ impl Produce {
             // A mistake in the options shows in the first lines, so all that are at hand are
             // checked before one is sent.
             self.check(admin, &mut destination, &mut inputs).await?;
-            for (_, Input { payload, timestamp, partition, .. }) in inputs {
+            let record = |(line, Input { payload, timestamp, partition, .. })| {
                 let partition = partition.or(self.partition.map(PartitionIndex));
-                let record = NewRecord {
-                    token: Token(tally.sent),
+                NewRecord {
+                    token: Token(line),
                     topic: topic.clone(),
                     partition,
                     timestamp,
                     payload,
-                };
-                send(client, tally, record).await;
-                tally.sent += 1;
-                // Until the topic's leaders are known, the machine looks at all records again with
-                // each new one.
-                while tally.settled() == 0 {
-                    match tokio::time::timeout(REACH_TIMEOUT, client.event()).await {
-                        Ok(event) => S::count(event, tally),
-                        Err(_) => self.check_existence(admin).await?,
-                    }
                 }
-            }
+            };
+            self.send(admin, client, tally, inputs.into_iter().map(record)).await?;
             invalid?;
             take_events(client, tally);
+        }
+        Ok(())
+    }
+
+    /// Sends the records as the producer has room for them.
+    async fn send<S: Sender>(
+        &self,
+        admin: &mut Admin,
+        client: &mut Client<S>,
+        tally: &mut Tally,
+        mut records: impl Iterator<Item = NewRecord>,
+    ) -> Result<()> {
+        let mut next = records.next();
+        while let Some(record) = next.take() {
+            while !fits(client.machine(), &record) && tally.settled() < tally.sent {
+                S::count(client.event().await, tally);
+            }
+            client.tell(S::send(record));
+            tally.sent += 1;
+            // Until the topic's leaders are known, the machine looks at all records again with
+            // each new one.
+            while tally.settled() == 0 {
+                match tokio::time::timeout(REACH_TIMEOUT, client.event()).await {
+                    Ok(event) => S::count(event, tally),
+                    Err(_) => self.check_existence(admin).await?,
+                }
+            }
+            client.tell_each(|producer| {
+                next = records.next();
+                let record = next.take_if(|record| fits(producer, record))?;
+                tally.sent += 1;
+                Some(S::send(record))
+            });
         }
         Ok(())
     }
@@ -486,7 +511,7 @@ impl Produce {
         let split = self
             .key_separator
             .as_ref()
-            .and_then(|between| Some((find(&line, between.as_bytes())?, between.len())));
+            .and_then(|between| Some((memmem::find(&line, between.as_bytes())?, between.len())));
         let plain = |key, value| Input {
             payload: Payload { key, value: Some(value), headers: Vec::new() },
             ..Input::default()
@@ -533,30 +558,14 @@ impl Produce {
     }
 }
 
-/// Waits for room, then sends.
-async fn send<S: Sender>(client: &mut Client<S>, tally: &mut Tally, record: NewRecord) {
-    // What a record takes beside its bytes is less than this.
-    const OVERHEAD: usize = 128;
-    let Payload { key, value, headers } = &record.payload;
-    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let size = len(key)
-        + len(value)
-        + OVERHEAD
-        + headers.iter().map(|it| it.name.len() + len(&it.value) + OVERHEAD).sum::<usize>();
-    while client.machine().room() < size && tally.settled() < tally.sent {
-        S::count(client.event().await, tally);
-    }
-    client.tell(S::send(record));
+fn fits(producer: &impl Sender, record: &NewRecord) -> bool {
+    HEADER_BYTES + record.payload.bytes_max() <= producer.room()
 }
 
 fn take_events<S: Sender>(client: &mut Client<S>, tally: &mut Tally) {
     while let Some(event) = client.take_event() {
         S::count(event, tally);
     }
-}
-
-fn find(line: &[u8], between: &[u8]) -> Option<usize> {
-    line.windows(between.len()).position(|window| window == between)
 }
 
 /// Reads on a thread of its own, since a terminal or pipe may block for ever.

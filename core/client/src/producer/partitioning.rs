@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::queue::{BatchNo, BatchOptions, Queue};
+use super::queue::{BatchNo, Queue};
 use super::{NewRecord, Partitioner, Producer, Token, Why};
 use crate::partitioner::{BuiltIn, Partitions, RoundRobin, UniformSticky, by_crc32, by_key};
 use klamm_protocol::id::PartitionIndex;
@@ -67,13 +67,19 @@ impl TopicPartitioner {
         std::mem::take(&mut self.waiting)
     }
 
+    /// The record's partition, unless it names one that does not exist. `is_full` says whether the
+    /// record would open a batch behind another.
     fn choose(
         &mut self,
-        key: Option<&[u8]>,
+        record: &Waiting,
         partitions: Partitions<'_>,
+        is_full: impl Fn(PartitionIndex) -> bool,
         rng: &mut Rng,
-    ) -> PartitionIndex {
-        match (&mut self.rule, key) {
+    ) -> Option<PartitionIndex> {
+        if let Some(named) = record.partition {
+            return (named.0 >= 0 && named.0.unsigned_abs() < partitions.count).then_some(named);
+        }
+        Some(match (&mut self.rule, record.payload.key.as_deref()) {
             (Rule::BuiltIn(_) | Rule::KeyHash(_), Some(key)) => {
                 let count = partitions.count;
                 mutant!(KeyByAvailable, let count = partitions.available.len().max(1) as u32);
@@ -84,8 +90,12 @@ impl TopicPartitioner {
             (Rule::KeyHash(rule), None) | (Rule::RoundRobin(rule) | Rule::Crc32(rule), _) => {
                 rule.next(partitions)
             }
-            (Rule::UniformSticky(rule), _) => rule.current(partitions, rng),
-        }
+            (Rule::UniformSticky(rule), _) => {
+                let current = rule.current(partitions, rng);
+                // KIP-480
+                if is_full(current) { rule.new_batch(current, partitions, rng) } else { current }
+            }
+        })
     }
 }
 
@@ -113,29 +123,23 @@ impl Producer {
             payload: record.payload,
             bytes,
         };
-        self.cluster.want(&record.topic);
-        let has_waiting = self
-            .topics
-            .get(&record.topic)
-            .is_some_and(|topic_partitioner| !topic_partitioner.waiting.is_empty());
-        if has_waiting {
-            self.wait(&record.topic, waiting);
-            return false;
-        }
-        match self.enqueue(now.at, &record.topic, waiting) {
-            Ok(opened) => opened,
-            Err(waiting_record) => {
-                self.wait(&record.topic, *waiting_record);
-                true
+        match self.topics.get(&record.topic) {
+            Some(known) if !known.waiting.is_empty() => {
+                self.wait(&record.topic, waiting);
+                return false;
+            }
+            Some(_) => {}
+            None => {
+                self.cluster.want(&record.topic);
+                let new = TopicPartitioner::new(self.config.partitioner, self.config.batch_size);
+                self.topics.insert(Topic::clone(&record.topic), new);
             }
         }
+        self.enqueue(now.at, &record.topic, waiting)
     }
 
     fn topic_partitioner(&mut self, topic: &Topic) -> &mut TopicPartitioner {
-        let (partitioner, batch_size) = (self.config.partitioner, self.config.batch_size);
-        self.topics
-            .entry(Topic::clone(topic))
-            .or_insert_with(|| TopicPartitioner::new(partitioner, batch_size))
+        self.topics.get_mut(topic).expect("`admit` has added the topic")
     }
 
     fn wait(&mut self, topic: &Topic, record: Waiting) {
@@ -169,29 +173,37 @@ impl Producer {
                     self.reject(record.token, Why::Refused(error));
                 } else if record.deadline <= now.at {
                     self.reject(record.token, Why::TimedOut);
-                } else if let Err(waiting_record) = self.enqueue(now.at, &topic, record) {
-                    self.wait(&topic, *waiting_record);
+                } else {
+                    self.enqueue(now.at, &topic, record);
                 }
             }
         }
     }
 
-    /// Appends a record to its partition's queue. Returns whether a batch may be sent now, or the
-    /// record if its partition is unknown.
-    fn enqueue(
-        &mut self,
-        now: Instant,
-        topic: &Topic,
-        record: Waiting,
-    ) -> Result<bool, Box<Waiting>> {
+    /// Appends a record to its partition's queue, or lets it wait for metadata if its partition is
+    /// unknown. Returns whether there may be work to do now.
+    fn enqueue(&mut self, now: Instant, topic: &Topic, record: Waiting) -> bool {
         let batch_options = self.batch_options();
-        let Some(partition) = self.choose(topic, &record, batch_options) else {
+        let partitioner = self.topics.get_mut(topic).expect("`admit` has added the topic");
+        let (metadata, rng) = self.cluster.metadata_and_rng();
+        let partitions = metadata.topic(topic).and_then(|info| {
+            let count = u32::try_from(info.partitions.len()).ok().filter(|count| *count > 0)?;
+            Some(Partitions { count, available: &info.available })
+        });
+        let part = |partition| TopicPartition { topic: Topic::clone(topic), partition };
+        let is_full = |partition| {
+            self.queues.get(&part(partition)).is_some_and(|queue| {
+                !queue.is_empty() && !queue.has_room(batch_options, &record.payload)
+            })
+        };
+        let chosen = partitions.and_then(|all| partitioner.choose(&record, all, is_full, rng));
+        let Some((partition, partitions)) = chosen.zip(partitions) else {
             self.cluster.invalidate();
-            return Err(Box::new(record));
+            self.wait(topic, record);
+            return true;
         };
         let no = BatchNo(record.serial);
-        let part = TopicPartition { topic: Topic::clone(topic), partition };
-        let queue = self.queues.entry(part).or_insert_with(Queue::new);
+        let queue = self.queues.entry(part(partition)).or_insert_with(Queue::new);
         queue.close_if_stale(now, record.deadline);
         let opens = !queue.has_room(batch_options, &record.payload);
         let grown = queue.append(
@@ -203,8 +215,12 @@ impl Producer {
         );
         self.buffered += grown;
         let ready = queue.len() > 1;
-        if record.partition.is_none() && record.payload.key.is_none() {
-            self.note_append(topic, partition, grown, batch_options);
+        if let Rule::BuiltIn(rule) = &mut partitioner.rule
+            && record.partition.is_none()
+            && record.payload.key.is_none()
+        {
+            let bytes = u32::try_from(grown).unwrap_or(u32::MAX);
+            rule.appended(bytes, queue.is_at_a_boundary(batch_options), partitions, rng);
         }
         if opens {
             self.observe(now, topic);
@@ -213,60 +229,7 @@ impl Producer {
                 self.wake = Some((due, "a batch is due"));
             }
         }
-        Ok(opens && (ready || self.linger().0.is_zero()))
-    }
-
-    /// The record's partition, if the topic is known and the partition exists.
-    fn choose(
-        &mut self,
-        topic: &Topic,
-        record: &Waiting,
-        batch_options: BatchOptions,
-    ) -> Option<PartitionIndex> {
-        let topic_partitioner = self.topics.entry(Topic::clone(topic)).or_insert_with(|| {
-            TopicPartitioner::new(self.config.partitioner, self.config.batch_size)
-        });
-        let (metadata, rng) = self.cluster.metadata_and_rng();
-        let info = metadata.topic(topic)?;
-        let partitions = Partitions {
-            count: u32::try_from(info.partitions.len()).ok().filter(|n| *n > 0)?,
-            available: &info.available,
-        };
-        if let Some(named) = record.partition {
-            return (named.0 >= 0 && named.0.unsigned_abs() < partitions.count).then_some(named);
-        }
-        let chosen = topic_partitioner.choose(record.payload.key.as_deref(), partitions, rng);
-        let Rule::UniformSticky(rule) = &mut topic_partitioner.rule else { return Some(chosen) };
-        // KIP-480: switch partitions if this record would open a batch behind another.
-        let part = TopicPartition { topic: Topic::clone(topic), partition: chosen };
-        let switches = self.queues.get(&part).is_some_and(|queue| {
-            !queue.is_empty() && !queue.has_room(batch_options, &record.payload)
-        });
-        Some(if switches { rule.new_batch(chosen, partitions, rng) } else { chosen })
-    }
-
-    /// Reports appended bytes to the built-in partitioner.
-    fn note_append(
-        &mut self,
-        topic: &Topic,
-        partition: PartitionIndex,
-        bytes: usize,
-        batch_options: BatchOptions,
-    ) {
-        let Some(TopicPartitioner { rule: Rule::BuiltIn(rule), .. }) = self.topics.get_mut(topic)
-        else {
-            return;
-        };
-        let (metadata, rng) = self.cluster.metadata_and_rng();
-        let Some(info) = metadata.topic(topic) else { return };
-        let partitions = Partitions {
-            count: u32::try_from(info.partitions.len()).unwrap_or(u32::MAX),
-            available: &info.available,
-        };
-        let part = TopicPartition { topic: Topic::clone(topic), partition };
-        let at_a_boundary =
-            self.queues.get(&part).is_none_or(|queue| queue.is_at_a_boundary(batch_options));
-        rule.appended(u32::try_from(bytes).unwrap_or(u32::MAX), at_a_boundary, partitions, rng);
+        opens && (ready || self.linger().0.is_zero())
     }
 
     /// Reports the topic's queue lengths and unavailable brokers to the built-in partitioner.

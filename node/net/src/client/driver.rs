@@ -151,6 +151,16 @@ impl<M: Machine> Client<M> {
         self.input(Input::App(command));
     }
 
+    /// Like `tell`, for as long as `next` returns a command. It reads the clock only once, so
+    /// `next` must not block.
+    pub fn tell_each(&mut self, mut next: impl FnMut(&M) -> Option<M::Command>) {
+        let now = self.clock.now();
+        while let Some(command) = next(&self.machine) {
+            self.machine.handle(now, Input::App(command));
+        }
+        self.drain();
+    }
+
     /// Events that the application has not taken yet.
     pub fn take_event(&mut self) -> Option<M::Event> {
         self.events.pop_front()

@@ -39,13 +39,11 @@ impl Lines {
                 .into_iter()
                 .find(|byte| (*byte == b'\n' || may_be_cr) && self.rest.contains(byte));
         }
-        let mut line = match self
-            .ending
-            .and_then(|ending| self.rest.iter().position(|byte| *byte == ending))
-        {
+        let mut line = match self.ending.and_then(|ending| memchr::memchr(ending, &self.rest)) {
             Some(at) => {
-                let line = self.rest.split_to(at + 1).freeze();
-                line.slice(..if line.ends_with(b"\r\n") { at - 1 } else { at })
+                let mut line = self.rest.split_to(at + 1);
+                line.truncate(if line.ends_with(b"\r\n") { at - 1 } else { at });
+                line.freeze()
             }
             None if has_ended && !self.rest.is_empty() => self.rest.split().freeze(),
             None => return None,
