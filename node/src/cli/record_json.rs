@@ -11,8 +11,10 @@ use klamm_protocol::id::PartitionIndex;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::record::{Header, Payload, Record};
+use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// A line of input.
@@ -25,27 +27,62 @@ pub(super) struct Input {
     pub(super) is_copy: bool,
 }
 
-pub(super) fn write(part: &TopicPartition, record: &Record) -> Value {
-    let Payload { key, value, headers } = &record.payload;
-    let mut object = json!({ "topic": &*part.topic, "partition": part.partition.0, "offset": record.offset.0, "timestamp": record.timestamp.0 });
-    put(&mut object, key.as_ref(), value.as_ref());
-    let header = |header: &Header| {
-        let mut object = json!({});
-        put(&mut object, Some(&header.name), header.value.as_ref());
-        object
-    };
-    if !headers.is_empty() {
-        object["headers"] = headers.iter().map(header).collect();
-    }
-    object
+/// A record for serialization. All fields are in alphabetical order.
+#[derive(Serialize)]
+struct RecordJson<'a> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<HeaderJson<'a>>,
+    key: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    offset: i64,
+    partition: i32,
+    timestamp: i64,
+    topic: &'a str,
+    value: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
 }
 
-fn put(object: &mut Value, key: Option<&Bytes>, value: Option<&Bytes>) {
-    for (name, bytes) in [("key", key), ("value", value)] {
-        object[name] = bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).into();
-        if let Some(bytes) = bytes.filter(|bytes| std::str::from_utf8(bytes).is_err()) {
-            object[format!("{name}_base64")] = STANDARD.encode(bytes).into();
-        }
+#[derive(Serialize)]
+struct HeaderJson<'a> {
+    key: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    value: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+/// Appends the record to `out`, without a line break.
+pub(super) fn write(out: &mut Vec<u8>, part: &TopicPartition, record: &Record) {
+    let Payload { key, value, headers } = &record.payload;
+    let headers = headers.iter().map(|header| {
+        let (key, key_base64) = text_and_base64(Some(&header.name));
+        let (value, value_base64) = text_and_base64(header.value.as_deref());
+        HeaderJson { key, key_base64, value, value_base64 }
+    });
+    let (key, key_base64) = text_and_base64(key.as_deref());
+    let (value, value_base64) = text_and_base64(value.as_deref());
+    let json = RecordJson {
+        headers: headers.collect(),
+        key,
+        key_base64,
+        offset: record.offset.0,
+        partition: part.partition.0,
+        timestamp: record.timestamp.0,
+        topic: &part.topic,
+        value,
+        value_base64,
+    };
+    serde_json::to_writer(out, &json).expect("writing to a Vec cannot fail");
+}
+
+fn text_and_base64(bytes: Option<&[u8]>) -> (Option<Cow<'_, str>>, Option<String>) {
+    let Some(bytes) = bytes else { return (None, None) };
+    match str::from_utf8(bytes) {
+        Ok(text) => (Some(text.into()), None),
+        Err(_) => (Some(String::from_utf8_lossy(bytes)), Some(STANDARD.encode(bytes))),
     }
 }
 
@@ -185,10 +222,11 @@ mod tests {
                 partition: Some(PartitionIndex(2)),
                 is_copy: true,
             };
-            assert_eq!(
-                read(write(&TopicPartition::new("t", 2), &record).to_string().as_bytes()).unwrap(),
-                expected
-            );
+            let mut line = Vec::new();
+            write(&mut line, &TopicPartition::new("t", 2), &record);
+            assert_eq!(read(&line).unwrap(), expected);
+            let sorted: Value = serde_json::from_slice(&line).unwrap();
+            assert_eq!(sorted.to_string(), String::from_utf8(line).unwrap());
         }
     }
 

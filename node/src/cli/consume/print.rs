@@ -1,6 +1,6 @@
 //! Output formats for `klamm consume`.
 
-use crate::cli::terminal;
+use crate::cli::{record_json, terminal};
 use anyhow::{Result, anyhow, bail};
 use klamm_protocol::topic::TopicPartition;
 use klamm_protocol::wire::record::Record;
@@ -80,6 +80,8 @@ fn parts(pattern: &str) -> Result<Vec<Part>> {
 pub(super) struct Printer {
     shape: Shape,
     out: BufWriter<Stdout>,
+    /// Reused for each line of JSON.
+    line: Vec<u8>,
     is_terminal: bool,
     printed: u64,
 }
@@ -89,6 +91,7 @@ impl Printer {
         Self {
             shape,
             out: BufWriter::with_capacity(64 << 10, io::stdout()),
+            line: Vec::new(),
             is_terminal: io::stdout().is_terminal(),
             printed: 0,
         }
@@ -100,7 +103,8 @@ impl Printer {
 
     pub(super) fn print(&mut self, part: &TopicPartition, record: &Record) -> Result<()> {
         self.printed += 1;
-        write(&mut self.out, self.is_terminal, &self.shape, part, record).map_err(failed)
+        write(&mut self.out, &mut self.line, self.is_terminal, &self.shape, part, record)
+            .map_err(failed)
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {
@@ -122,6 +126,7 @@ fn failed(error: io::Error) -> anyhow::Error {
 
 fn write<W: Write>(
     out: &mut W,
+    line: &mut Vec<u8>,
     is_terminal: bool,
     shape: &Shape,
     part: &TopicPartition,
@@ -135,10 +140,12 @@ fn write<W: Write>(
     let (key, value) = (record.payload.key.as_deref(), record.payload.value.as_deref());
     match shape {
         Shape::Value => field(out, value).and_then(|()| out.write_all(b"\n")),
-        Shape::Json => field(
-            out,
-            Some(format!("{}\n", crate::cli::record_json::write(part, record)).as_bytes()),
-        ),
+        Shape::Json => {
+            line.clear();
+            record_json::write(line, part, record);
+            line.push(b'\n');
+            field(out, Some(line))
+        }
         Shape::Pattern(parts) => parts.iter().try_for_each(|piece| match piece {
             Part::Text(text) => out.write_all(text.as_bytes()),
             Part::Topic => field(out, Some(part.topic.as_bytes())),
@@ -177,6 +184,7 @@ mod tests {
         let mut out = Vec::new();
         write(
             &mut out,
+            &mut Vec::new(),
             false,
             &Shape::parse(format).unwrap(),
             &TopicPartition::new("words", 3),
