@@ -1,5 +1,5 @@
-//! The log cleaner. It compacts one log at a time, the one with the highest dirty ratio. Each
-//! replica compacts its own log.
+//! The log cleaner. A periodic check queues the logs that are due, and they are compacted one at a
+//! time, by their dirty ratio. Each replica compacts its own log.
 //!
 //! Only committed, sealed and old enough records are compacted (`log::clean`). After each run the
 //! cleaner pauses until its I/O fits `log.cleaner.io.max.bytes.per.second`. Source: Kafka's
@@ -8,9 +8,7 @@
 use super::peer_progress::PeerProgress;
 use crate::broker::context::{CallOutcome, Context, Phase, StoreOutcome};
 use crate::broker::replica::ReplicaManager;
-use crate::broker::storage::LogManager;
 use klamm_config::keys;
-use klamm_log::log::Log;
 use klamm_log::log::clean::DirtySection;
 use klamm_log::partition::Partition;
 use klamm_log::store::{StoreOp, Stored};
@@ -19,6 +17,7 @@ use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;
 use klamm_protocol::id::{CallId, Offset, Ticket};
 use klamm_protocol::{mutant, probe};
+use std::collections::BinaryHeap;
 use std::time::Duration;
 
 /// The longest pause, however low the configured rate.
@@ -44,16 +43,24 @@ enum State {
 pub(super) struct Cleaner {
     state: State,
     peers: PeerProgress,
-    /// Logs whose last run failed or made no progress. They are skipped until the next periodic
-    /// check.
-    failed: SortedSet<PartitionId>,
+    /// The logs that wait for their turn, with the dirty ratio that they had when they were queued.
+    /// One that cannot be compacted at its turn waits for the next periodic check.
+    due: BinaryHeap<(u32, PartitionId)>,
     /// Logs that are due but lack the disk space for their copy. Each is logged once.
     short_of_space: SortedSet<PartitionId>,
 }
 
 impl Cleaner {
-    pub(super) fn retry_failed_logs(&mut self) {
-        self.failed.clear();
+    /// The periodic check, and the only step that visits all logs.
+    pub(super) fn find_due_logs(&mut self, cx: &Context, replicas: &ReplicaManager) {
+        let current = match self.state {
+            State::Asking(id) | State::Running { id, .. } => Some(id),
+            State::Idle | State::Paused => None,
+        };
+        let others = replicas.table().values().filter(|partition| Some(partition.id) != current);
+        self.due = others.filter_map(|partition| queue_entry(cx, partition)).collect();
+        self.short_of_space
+            .retain(|id| replicas.get(*id).and_then(|it| dirt_if_due(cx, it)).is_some());
     }
 
     pub(super) fn resume(&mut self) {
@@ -73,36 +80,21 @@ impl Cleaner {
         {
             return;
         }
-        let candidates = replicas
-            .table()
-            .values()
-            .filter(|p| is_candidate(replicas, p, &is_replaying) && !self.failed.contains(&p.id));
-        let due: Vec<(&Partition, &Log, DirtySection)> =
-            candidates.filter_map(|p| Some((p, p.open_log()?, dirt_if_due(cx, p)?))).collect();
-        let logged = std::mem::take(&mut self.short_of_space);
-        let feasible = due.into_iter().filter(|(p, log, dirt)| {
-            let has_space = has_space(
-                cx,
-                replicas.storage(),
-                p,
-                log.segments().largest_group(dirt.until, p.config.segment_bytes.into()),
-                logged.contains(&p.id),
-            );
-            if !has_space {
-                self.short_of_space.insert(p.id);
+        while let Some((_, id)) = self.due.pop() {
+            let Some(dirt) = dirt_if_ready(cx, replicas, id, &is_replaying) else { continue };
+            if let Err(shortage) = check_space(cx, replicas, id, dirt) {
+                if self.short_of_space.insert(id) {
+                    cx.warn(shortage);
+                }
+                continue;
             }
-            has_space
-        });
-        let Some((id, dirt)) = feasible
-            .max_by_key(|(.., dirt)| dirt.dirty_ppm())
-            .map(|(partition, _, dirt)| (partition.id, dirt))
-        else {
+            self.short_of_space.remove(&id);
+            if self.peers.ask(cx, image, id) {
+                self.state = State::Asking(id);
+            } else {
+                self.clean(cx, image, replicas, id, dirt);
+            }
             return;
-        };
-        if self.peers.ask(cx, image, id) {
-            self.state = State::Asking(id);
-        } else {
-            self.clean(cx, image, replicas, id, dirt);
         }
     }
 
@@ -125,10 +117,7 @@ impl Cleaner {
             return;
         }
         self.state = State::Idle;
-        let partition = replicas
-            .get(id)
-            .filter(|p| cx.phase() == Phase::Running && is_candidate(replicas, p, &is_replaying));
-        match partition.and_then(|partition| dirt_if_due(cx, partition)) {
+        match dirt_if_ready(cx, replicas, id, &is_replaying) {
             Some(dirt) => self.clean(cx, image, replicas, id, dirt),
             None => self.clean_dirtiest(cx, image, replicas, is_replaying),
         }
@@ -188,16 +177,14 @@ impl Cleaner {
         if cx.phase() != Phase::Running {
             return None;
         }
-        let Ok(Stored::Cleaned(cleaned)) = outcome else {
-            self.failed.insert(id);
-            return Some(Duration::ZERO);
-        };
-        if cleaned.fault.is_some() || cleaned.dirty <= dirty {
-            self.failed.insert(id);
-        }
+        let Ok(Stored::Cleaned(cleaned)) = outcome else { return Some(Duration::ZERO) };
         if replicas.is_current(id, life) {
             replicas.on_compacted(cx, id, &cleaned);
             cleaned.fault.iter().for_each(|fault| replicas.on_read_fault(cx, image, id, fault));
+        }
+        if cleaned.fault.is_none() && cleaned.dirty > dirty {
+            // The memory for keys may have covered only a part of the dirty section.
+            self.due.extend(replicas.get(id).and_then(|partition| queue_entry(cx, partition)));
         }
         let rate = cx.property(image, keys::LOG_CLEANER_IO_MAX_BYTES_PER_SECOND);
         Some(
@@ -208,20 +195,28 @@ impl Cleaner {
     }
 }
 
-/// A coordinator whose replay took longer than tombstones are retained would miss some.
-fn is_candidate(
+fn queue_entry(cx: &Context, partition: &Partition) -> Option<(u32, PartitionId)> {
+    Some((dirt_if_due(cx, partition)?.dirty_ppm(), partition.id))
+}
+
+/// The dirty section of a log that may be compacted now. A coordinator whose replay took longer
+/// than tombstones are retained would miss some.
+fn dirt_if_ready(
+    cx: &Context,
     replicas: &ReplicaManager,
-    partition: &Partition,
+    id: PartitionId,
     is_replaying: impl Fn(&Partition) -> bool,
-) -> bool {
-    partition.config.cleanup.compact
+) -> Option<DirtySection> {
+    let partition = replicas.get(id)?;
+    let is_ready = cx.phase() == Phase::Running
         && !partition.has_corruption()
         && !is_replaying(partition)
-        && replicas.may_compact(partition.id)
+        && replicas.may_compact(id);
+    dirt_if_due(cx, partition).filter(|_| is_ready)
 }
 
 fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<DirtySection> {
-    let log = partition.open_log()?;
+    let log = partition.open_log().filter(|_| partition.config.cleanup.compact)?;
     let limit = log.compactable(partition.high_watermark());
     mutant!(CleanPastLso, let limit = partition.high_watermark());
     mutant!(CleanPastHigh, let limit = log.end());
@@ -229,28 +224,23 @@ fn dirt_if_due(cx: &Context, partition: &Partition) -> Option<DirtySection> {
         .filter(|dirt| dirt.is_due(&partition.config))
 }
 
-/// The compacted copy takes `needed` bytes until it is swapped in, and must not reach into the
-/// reserve.
-fn has_space(
-    cx: &mut Context,
-    storage: &LogManager,
-    partition: &Partition,
-    needed: u64,
-    is_logged: bool,
-) -> bool {
+/// The compacted copy must not reach into the reserve before it is swapped in.
+fn check_space(
+    cx: &Context,
+    replicas: &ReplicaManager,
+    id: PartitionId,
+    dirt: DirtySection,
+) -> Result<(), String> {
+    let (partition, log) = replicas.get(id).zip(replicas.log(id)).expect("a due log is open");
+    let needed = log.segments().largest_group(dirt.until, partition.config.segment_bytes.into());
     let reserve = cx.reserve_bytes();
-    let Some(free) =
-        storage.free_bytes(partition.dir).filter(|free| *free < reserve.saturating_add(needed))
-    else {
-        return true;
-    };
-    if !is_logged {
-        let (folder, path) = (partition.folder(), &cx.dir(partition.dir).path);
-        cx.warn(format!(
-            "{folder}: compaction is paused: it needs {needed} bytes above the reserve of \
-             {reserve}, and log directory {path} has {free} bytes free. Free disk space to resume \
-             it"
-        ));
+    match replicas.storage().free_bytes(partition.dir) {
+        Some(free) if free < reserve.saturating_add(needed) => Err(format!(
+            "{}: compaction is paused: it needs {needed} bytes above the reserve of {reserve}, and \
+             log directory {} has {free} bytes free. Free disk space to resume it",
+            log.name(),
+            cx.dir(partition.dir).path
+        )),
+        Some(_) | None => Ok(()),
     }
-    false
 }

@@ -103,7 +103,7 @@ impl LogMaintenance {
             Timer::Retention => retention::enforce(cx, replicas),
             Timer::ExpireProducers => retention::expire_producers(cx, image, replicas),
             Timer::Clean => {
-                self.cleaner.retry_failed_logs();
+                self.cleaner.find_due_logs(cx, replicas);
                 self.cleaner.clean_dirtiest(cx, image, replicas, is_replaying);
             }
             Timer::ResumeCleaner => {

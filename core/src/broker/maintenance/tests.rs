@@ -8,18 +8,19 @@ use crate::broker::io::Unreachable;
 use crate::broker::replica::{Leadership, METADATA};
 use klamm_config::{Durability, TopicConfig};
 use klamm_log::log::segments::Segment;
-use klamm_log::log::{Log, Recovered};
+use klamm_log::log::{FoundLog, Log, Recovered};
 use klamm_log::partition::Partition;
 use klamm_log::store::Ops;
 use klamm_log::store::{Cleaned, StoreFault};
 use klamm_log::store::{StoreOp, Stored};
-use klamm_protocol::id::{LeaderEpoch, LogId, Offset, Ticket};
+use klamm_protocol::id::{LeaderEpoch, LogId, Offset, PartitionId, PartitionIndex, Ticket};
 use klamm_protocol::testing::panics;
 use klamm_protocol::time::Timestamp;
 use klamm_protocol::topic::name::OFFSETS_TOPIC;
 use klamm_protocol::wire::api::klamm::DescribeCompactionResponse;
 use klamm_protocol::wire::batch::Compression;
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
+use std::cell::Cell;
 
 fn segment(base: i64, bytes: u64) -> Segment {
     Segment {
@@ -208,6 +209,53 @@ fn one_compaction_runs_at_a_time_and_its_result_replaces_segments_and_cached_bat
     );
     assert!(test.log().has_gaps());
     assert_eq!(test.compaction_after(Timer::ResumeCleaner), None, "the log is no longer dirty");
+}
+
+#[test]
+fn due_logs_are_compacted_dirtiest_first_and_each_is_examined_once() {
+    const LOGS: u8 = 50;
+    let found = (0..LOGS).map(|index| {
+        let state = Recovered { cleaned: Offset(i64::from(index % 2) * 10), ..four_segments() };
+        FoundLog { log: LogId(index.into()), ..found_log(&format!("t-{index}"), Ok(state)) }
+    });
+    let mut f = Fixture::new(config(&[]), recovered(found.collect(), &[])).running();
+    f.apply([topic("t"), topic_config("t", "cleanup.policy", "compact")]);
+    let ids = (0..LOGS).map(|index| PartitionId { index: PartitionIndex(index.into()), ..T0 });
+    f.apply(ids.map(|id| partition(id, &[ME], &[ME], 0)));
+    let mut test = Test { f, maintenance: LogMaintenance::default(), peer_cleaned: None };
+    let examined = Cell::new(0);
+    let is_replaying = |_: &Partition| {
+        examined.update(|count| count + 1);
+        false
+    };
+    let mut starts = Vec::new();
+    test.fire(Timer::Clean, is_replaying);
+    while let Some((ticket, from, _)) = test.compaction() {
+        starts.push(from);
+        test.finish_compaction(ticket, 30, 0, None);
+        test.maintenance.timers.cancel_all(Timer::ResumeCleaner);
+        test.fire(Timer::ResumeCleaner, is_replaying);
+    }
+    assert!(starts.is_sorted(), "{starts:?}");
+    assert_eq!([starts.len(), examined.get()], [usize::from(LOGS); 2]);
+}
+
+#[test]
+fn a_partly_compacted_log_continues_before_the_next_periodic_check() {
+    let mut test = Test::follower("compact", 40);
+    let (ticket, ..) = test.compaction_after(Timer::Clean).unwrap();
+    let cleaned = Cleaned {
+        dirty: Offset(10),
+        until: Offset(10),
+        segments: vec![segment(0, 50)],
+        has_gaps: true,
+        bytes: 0,
+        fault: None,
+    };
+    let Test { f, maintenance, .. } = &mut test;
+    let outcome = Ok(Stored::Cleaned(Box::new(cleaned)));
+    maintenance.on_stored(&mut f.cx, &f.image, &mut f.replicas, ticket, outcome);
+    assert_eq!(test.compaction_after(Timer::ResumeCleaner).map(|(_, from, _)| from), Some(10));
 }
 
 #[test]
