@@ -27,6 +27,9 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between the starts of two passes, so that a little data is not read over and
 /// over.
 const PASS_MIN: Duration = Duration::from_secs(10);
+/// The next pass also waits until the rate has covered this much for each read. A read costs CPU
+/// time however little it returns, and there may be many thousands of small segments.
+const BYTES_PER_READ: u64 = 16 << 10;
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// For so many intervals in a row, a log that cannot be read keeps its turn. It may be in the
 /// middle of a truncation or a move.
@@ -126,6 +129,8 @@ pub(super) struct Scrubber {
     /// The intervals that have been spent waiting since the last successful read.
     retries: u32,
     next_pass: Instant,
+    /// The reads that the rate has not covered yet, at [`BYTES_PER_READ`] each.
+    uncovered_reads: u64,
     /// What the file is to have.
     saved: Option<Position>,
     has_file: bool,
@@ -151,11 +156,13 @@ impl Scrubber {
         if self.budget == 0 || cx.phase() == Phase::Stopping {
             return self.position = None;
         }
+        self.uncovered_reads =
+            self.uncovered_reads.saturating_sub(self.budget.div_ceil(BYTES_PER_READ));
         self.save_position(cx);
         if self.read.is_some() {
             return;
         }
-        if self.position.is_none() && self.next_pass <= cx.now() {
+        if self.position.is_none() && self.next_pass <= cx.now() && self.uncovered_reads == 0 {
             (self.position, self.next_pass) =
                 (Position::first(replicas, Bound::Unbounded, cx.wall()), cx.now().after(PASS_MIN));
         }
@@ -206,6 +213,7 @@ impl Scrubber {
                             max_bytes,
                         });
                         self.read = Some((ticket, replicas.table()[&id].incarnation));
+                        self.uncovered_reads += 1;
                     }
                     return;
                 }

@@ -139,3 +139,26 @@ fn the_gauges_follow_a_pass() {
         [(5, 3500, 4, 0), (25, 1500, 24, 0), (40, 0, 0, 1)]
     );
 }
+
+#[test]
+fn passes_over_many_small_segments_are_further_apart() {
+    let seconds_between_passes = |reads: i64| {
+        let log = Recovered { end: Offset(reads), ..Recovered::empty() };
+        let mut f =
+            Fixture::new(config(&[]), recovered(vec![found_log("t-0", Ok(log))], &[])).running();
+        f.apply([topic("t"), partition(T0, &[ME], &[ME], 0)]);
+        let mut scrubber = Scrubber::default();
+        (0..).find(|_| {
+            f.advance_ms(1000);
+            scrubber.begin_interval(&mut f.cx, &f.replicas);
+            while let Some((_, StoreOp::Load { from, .. })) =
+                f.op(|op| matches!(op, StoreOp::Load { .. }))
+            {
+                let outcome = Ok(Stored::Loaded(vec![batch(from.0, 0)]));
+                scrubber.on_read(&mut f.cx, &f.image, &mut f.replicas, outcome);
+            }
+            scrubber.passes == 2
+        })
+    };
+    assert_eq!([64, 640, 6400].map(seconds_between_passes), [10, 10, 100].map(Some));
+}
