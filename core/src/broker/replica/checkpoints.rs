@@ -5,11 +5,11 @@
 //! Log start offsets are written when one moves, or shortly after if it is tiered.
 
 use super::events::ReplicaEvent;
-use super::state::LogState;
+use super::state::{LogState, ReplicaStates};
 use super::{METADATA, ReplicaManager, Timer};
 use crate::broker::config::period;
 use crate::broker::context::Context;
-use crate::broker::storage::{CheckpointFile, start_to_checkpoint};
+use crate::broker::storage::{CheckpointFile, LogManager, start_to_checkpoint};
 use klamm_config::keys;
 use klamm_log::log::Log;
 use klamm_log::partition::Partition;
@@ -122,7 +122,7 @@ impl ReplicaManager {
 
     pub(super) fn write_checkpoint(&mut self, cx: &mut Context, dir: DirId, file: CheckpointFile) {
         let here = self.table.values().filter(|partition| partition.dir == dir);
-        let offsets = match file {
+        self.storage.write_checkpoint(cx, dir, file, |storage| match file {
             CheckpointFile::HighWatermarks => {
                 // Until a leader has said what is committed, the metadata log keeps its old entry.
                 let is_known = |p: &&Partition| {
@@ -136,26 +136,9 @@ impl ReplicaManager {
                     .moves
                     .complete_logs(dir)
                     .filter_map(|log| Some((log.name().to_owned(), start_to_checkpoint(log)?)));
-                here.filter_map(|partition| self.start_entry(partition)).chain(future).collect()
+                here.filter_map(|p| start_entry(storage, &self.states, p)).chain(future).collect()
             }
-        };
-        self.storage.write_checkpoint(cx, dir, file, offsets);
-    }
-
-    /// A log that is not online keeps its entry, unless its replacement waits for the entry to go.
-    fn start_entry(&self, partition: &Partition) -> Option<(String, Offset)> {
-        let start = match partition.open_log() {
-            Some(log) => start_to_checkpoint(log),
-            None if matches!(
-                self.states.get(partition.id),
-                LogState::Replacing { awaits_checkpoint: Some(_), .. }
-            ) =>
-            {
-                None
-            }
-            None => self.storage.checkpointed_start(partition.dir, &partition.folder()),
-        };
-        start.map(|start| (partition.folder(), start))
+        });
     }
 
     pub(super) fn on_checkpoint_written(
@@ -188,4 +171,20 @@ impl ReplicaManager {
     pub(crate) fn on_disk_full(&mut self, cx: &mut Context, dir: DirId) {
         self.storage.mark_full(cx, dir);
     }
+}
+
+/// A log that is not online keeps its entry, unless its replacement waits for the entry to go.
+fn start_entry(
+    storage: &LogManager,
+    states: &ReplicaStates,
+    partition: &Partition,
+) -> Option<(String, Offset)> {
+    let awaits_removal =
+        |id| matches!(states.get(id), LogState::Replacing { awaits_checkpoint: Some(_), .. });
+    let start = match partition.open_log() {
+        Some(log) => start_to_checkpoint(log),
+        None if awaits_removal(partition.id) => None,
+        None => storage.checkpointed_start(partition.dir, &partition.folder()),
+    };
+    start.map(|start| (partition.folder(), start))
 }

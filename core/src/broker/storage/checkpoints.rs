@@ -60,11 +60,15 @@ impl OffsetsFile {
         self.could_satisfy(|offsets| offsets.contains_key(folder))
     }
 
-    /// The bytes to write so that the file holds `offsets`. `None` if it already does, or if a
-    /// write is in flight.
-    fn begin_write(&mut self, offsets: Offsets) -> Option<Bytes> {
+    /// Returns whether a write may begin now. If not, `end_write` asks for it.
+    fn request_write(&mut self) -> bool {
         self.is_outdated = self.writing.is_some();
-        if self.is_outdated || (self.durable == offsets && !self.is_unknown) {
+        !self.is_outdated
+    }
+
+    /// The bytes to write so that the file holds `offsets`. `None` if it already does.
+    fn begin_write(&mut self, offsets: Offsets) -> Option<Bytes> {
+        if self.durable == offsets && !self.is_unknown {
             return None;
         }
         let bytes = checkpoint::encode(&offsets).into();
@@ -142,15 +146,15 @@ impl LogManager {
     }
 
     /// Writes `offsets` to a checkpoint file if that changes it. The entries of unclaimed logs are
-    /// preserved.
+    /// preserved. `offsets` is not called while a write is in flight, because it visits all logs.
     pub(crate) fn write_checkpoint(
         &mut self,
         cx: &mut Context,
         dir: DirId,
         file: CheckpointFile,
-        offsets: Vec<(String, Offset)>,
+        offsets: impl FnOnce(&Self) -> Vec<(String, Offset)>,
     ) {
-        if !self.is_online(dir) {
+        if !self.is_online(dir) || !self.dir_mut(dir).checkpoints.file(file).request_write() {
             return;
         }
         let checkpoints = &self.dir(dir).checkpoints;
@@ -166,7 +170,7 @@ impl LogManager {
         let all = preserved
             .into_iter()
             .map(|(folder, offset)| (folder.clone(), *offset))
-            .chain(offsets)
+            .chain(offsets(self))
             .collect();
         if let Some(bytes) = self.dir_mut(dir).checkpoints.file(file).begin_write(all) {
             self.operations.submit(
@@ -262,8 +266,9 @@ mod tests {
         let mut file = OffsetsFile::new(offsets(1));
         assert_eq!(file.begin_write(offsets(1)), None);
         assert_eq!(file.begin_write(offsets(2)), Some("0\n1\nt 0 2\n".into()));
-        assert_eq!(file.begin_write(offsets(3)), None, "a write is in flight");
+        assert!(!file.request_write(), "a write is in flight");
         assert!(file.end_write(true), "the later change still has to be written");
+        assert!(file.request_write());
         assert!(file.begin_write(offsets(3)).is_some());
         assert!(!file.end_write(true));
         assert_eq!(file.begin_write(offsets(3)), None);

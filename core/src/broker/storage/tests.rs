@@ -99,16 +99,27 @@ fn a_shutdown_saves_the_snapshot_and_epochs_that_an_unclaimed_log_lacks() {
 }
 
 #[test]
+fn the_offsets_of_a_checkpoint_are_not_collected_while_it_is_being_written() {
+    let (mut t, file, mut collected) = (Test::empty(), CheckpointFile::LogStarts, 0);
+    for start in 1..10 {
+        t.storage.write_checkpoint(&mut t.cx, DIR, file, |_| {
+            collected += 1;
+            vec![("t-0".to_owned(), Offset(start))]
+        });
+    }
+    let written =
+        StorageEvent::CheckpointWritten { dir: DIR, file, is_saved: true, is_outdated: true };
+    assert_eq!((collected, t.complete(Ok(Stored::Done)).1), (1, Some(written)));
+}
+
+#[test]
 fn a_checkpoint_preserves_the_high_watermarks_of_unclaimed_logs() {
     let mut t =
         Test::new(1, recovered(Vec::new(), &[(HIGH_WATERMARKS_FILE, b"0\n2\nt 0 5\nu 0 6\n")]));
     assert_eq!(t.storage.claim_high_watermark(DIR, "t-0"), Offset(5));
-    t.storage.write_checkpoint(
-        &mut t.cx,
-        DIR,
-        CheckpointFile::HighWatermarks,
-        vec![("t-0".to_owned(), Offset(9))],
-    );
+    t.storage.write_checkpoint(&mut t.cx, DIR, CheckpointFile::HighWatermarks, |_| {
+        vec![("t-0".to_owned(), Offset(9))]
+    });
     let (op, _) = t.complete(Ok(Stored::Done));
     assert_eq!(
         op,
@@ -212,12 +223,9 @@ fn a_directory_that_failed_to_open_is_offline_and_is_not_written() {
         (vec![dir_id(1)], true)
     );
     assert!(!t.storage.mark_offline(&mut t.cx, DirId(1), "another error"));
-    t.storage.write_checkpoint(
-        &mut t.cx,
-        DirId(1),
-        CheckpointFile::LogStarts,
-        vec![("t-0".to_owned(), Offset(9))],
-    );
+    t.storage.write_checkpoint(&mut t.cx, DirId(1), CheckpointFile::LogStarts, |_| {
+        vec![("t-0".to_owned(), Offset(9))]
+    });
     assert_eq!(t.ops(), []);
 }
 
