@@ -206,7 +206,8 @@ impl ReplicaManager {
         let Some((log, to)) = self.moves.finish(cx, &mut self.storage, id, number) else { return };
         let (from, old_handle) = (partition.dir, partition.log);
         let old = stale_entry(cx, partition, from);
-        (partition.log, partition.dir) = (log.id(), to);
+        partition.log = log.id();
+        self.table.set_dir(id, to);
         self.go_online(id, log);
         cx.info(format!("{}: moved to log directory {}", old.folder, cx.dir(to).path));
         self.storage.delete_stale_log(cx, old, old_handle);

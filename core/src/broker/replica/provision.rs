@@ -477,13 +477,9 @@ impl ReplicaManager {
     }
 
     fn least_used_dir(&self, cx: &Context) -> Option<DirId> {
-        let mut counts = vec![0_usize; self.storage.dirs().count()];
-        if counts.len() > 1 {
-            self.table.values().for_each(|partition| counts[usize::from(partition.dir.0)] += 1);
-        }
         let online =
             cx.config().data_dirs().map(|(dir, _)| dir).filter(|dir| self.storage.is_online(*dir));
-        online.min_by_key(|dir| (cx.disks().verdict(*dir).is_lagging(), counts[usize::from(dir.0)]))
+        online.min_by_key(|dir| (cx.disks().verdict(*dir).is_lagging(), self.table.count_in(*dir)))
     }
 
     fn apply_config(&mut self, cx: &mut Context, image: &Image, resource: &Resource) {

@@ -9,7 +9,7 @@ use klamm_log::partition::isr::Isr;
 use klamm_log::partition::leader::Leader;
 use klamm_log::partition::{Owner, Partition};
 use klamm_protocol::collections::{SortedMap, SortedSet};
-use klamm_protocol::id::{PartitionId, Uuid};
+use klamm_protocol::id::{DirId, PartitionId, Uuid};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ pub(crate) struct ReplicaTable {
     all: ByTopic,
     /// The ids of the topics that have a replica here, without the metadata log.
     names: SortedMap<Arc<str>, Uuid>,
+    /// The number of replicas in each log directory.
+    counts: SortedMap<DirId, usize>,
     /// Replicas that may have changed, until `poll_changed` reports them.
     changed: SortedSet<PartitionId>,
     touched: Tracked,
@@ -65,6 +67,10 @@ impl Deref for ReplicaTable {
 impl ReplicaTable {
     pub(super) fn topic_id(&self, name: &str) -> Option<Uuid> {
         self.names.get(name).copied()
+    }
+
+    pub(super) fn count_in(&self, dir: DirId) -> usize {
+        self.counts.get(&dir).copied().unwrap_or(0)
     }
 
     pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
@@ -114,11 +120,21 @@ impl ReplicaTable {
         }
         self.changed.insert(partition.id);
         self.touched.add(partition.id);
+        *self.counts.entry(partition.dir).or_default() += 1;
         self.all.insert(partition);
+    }
+
+    /// The replica has moved to another log directory.
+    pub(super) fn set_dir(&mut self, id: PartitionId, dir: DirId) {
+        let Some(partition) = self.get_mut(id) else { return };
+        let former = std::mem::replace(&mut partition.dir, dir);
+        *self.counts.entry(former).or_default() -= 1;
+        *self.counts.entry(dir).or_default() += 1;
     }
 
     pub(super) fn remove(&mut self, id: PartitionId) -> Option<Partition> {
         let partition = self.all.remove(&id)?;
+        *self.counts.entry(partition.dir).or_default() -= 1;
         self.changed.insert(id);
         if self.of_topic(id.topic).next().is_none()
             && self.topic_id(&partition.topic) == Some(id.topic)

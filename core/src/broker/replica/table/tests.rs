@@ -1,6 +1,6 @@
 use super::ReplicaTable;
 use crate::broker::fixture::{Fixture, ME, TOPIC, partition, topic};
-use klamm_protocol::id::{PartitionId, PartitionIndex};
+use klamm_protocol::id::{DirId, PartitionId, PartitionIndex};
 
 fn id(index: i32) -> PartitionId {
     PartitionId { topic: TOPIC, index: PartitionIndex(index) }
@@ -47,4 +47,13 @@ fn the_list_of_touched_replicas_is_bounded() {
     let mut table = table(100);
     assert!((0..100).all(|index| table.get_mut(id(index)).is_some()));
     assert_eq!((table.touched.some.len(), table.touched().count()), (0, 100));
+}
+
+#[test]
+fn the_count_of_a_directory_follows_moves_and_removals() {
+    let mut table = table(5);
+    table.set_dir(id(0), DirId(1));
+    table.set_dir(id(1), DirId(1));
+    table.remove(id(1));
+    assert_eq!([0, 1, 2].map(|dir| table.count_in(DirId(dir))), [3, 1, 0]);
 }
