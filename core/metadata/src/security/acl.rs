@@ -1,13 +1,13 @@
-//! Access control lists, indexed by resource pattern. Source: KIP-290 and KIP-801.
+//! Access control lists, indexed by resource pattern and by principal. Source: KIP-290 and KIP-801.
 
 use ipnet::IpNet;
-use klamm_protocol::collections::SortedMap;
+use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::Uuid;
 use klamm_protocol::mutant;
 use klamm_protocol::wire::records::security::AccessControlEntryRecord;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 /// The name of the only cluster resource.
@@ -183,12 +183,20 @@ impl Filter<'_> {
 /// The ACLs of one resource pattern with their ids, sorted, and so grouped by principal.
 pub(crate) type Entries = Vec<(Arc<Acl>, Uuid)>;
 type ByName = SortedMap<Vec<u8>, Entries>;
+/// A checksum stands for the principal, which would take several times the memory.
+type GrantKey = (u32, ResourceType, Operation, Uuid);
+
+fn grant_key(principal: &str, resource: ResourceType, operation: Operation, id: Uuid) -> GrantKey {
+    (crc32c::crc32c(principal.as_bytes()), resource, operation, id)
+}
 
 /// All ACLs of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Acls {
     by_id: BTreeMap<Uuid, Arc<Acl>>,
     by_pattern: SortedMap<(ResourceType, PatternType), ByName>,
+    /// The allowing ACLs.
+    grants: SortedSet<GrantKey>,
     fingerprint: u64,
     /// The number of ACLs without a known pattern.
     unknown: usize,
@@ -224,6 +232,9 @@ impl Acls {
     pub(super) fn insert(&mut self, id: Uuid, acl: Acl) {
         self.toggle_fingerprint(id);
         self.unknown += usize::from(!acl.has_known_pattern());
+        if acl.permission == Permission::ALLOW {
+            self.grants.insert(grant_key(&acl.principal, acl.resource, acl.operation, id));
+        }
         let entries = self
             .by_pattern
             .entry((acl.resource, acl.pattern))
@@ -239,6 +250,7 @@ impl Acls {
         let entry = (self.by_id.remove(&id)?, id);
         self.toggle_fingerprint(id);
         self.unknown -= usize::from(!entry.0.has_known_pattern());
+        self.grants.remove(&grant_key(&entry.0.principal, entry.0.resource, entry.0.operation, id));
         let kind = (entry.0.resource, entry.0.pattern);
         let name = entry.0.name.as_bytes();
         let names = self.by_pattern.get_mut(&kind).expect("every ACL is indexed");
@@ -292,12 +304,17 @@ impl Acls {
         kinds.filter(move |(kind, _)| may_apply(**kind)).flat_map(|(_, names)| names.values())
     }
 
-    /// Every pattern of a kind of resource.
-    pub(super) fn of_type(&self, resource: ResourceType) -> impl Iterator<Item = &Entries> {
-        self.by_pattern
-            .iter()
-            .filter(move |((other, _), _)| *other == resource)
-            .flat_map(|(_, names)| names.values())
+    /// The ACLs that allow exactly this principal one of `operations` on a kind of resource.
+    pub(super) fn grants<'a>(
+        &'a self,
+        principal: &'a str,
+        resource: ResourceType,
+        operations: &RangeInclusive<Operation>,
+    ) -> impl Iterator<Item = &'a Acl> + use<'a> {
+        let first = grant_key(principal, resource, *operations.start(), Uuid::ZERO);
+        let last = grant_key(principal, resource, *operations.end(), Uuid([u8::MAX; 16]));
+        let found = self.grants.range(first..=last).map(|(.., id)| &*self.by_id[id]);
+        found.filter(move |acl| acl.principal == principal)
     }
 
     /// The patterns that match the resource part of a filter.

@@ -8,6 +8,7 @@ use super::acl::{
 use super::policy::{Policy, Registered};
 use klamm_config::{Properties, keys};
 use klamm_protocol::mutant;
+use std::ops::RangeInclusive;
 
 /// The key that enables authorization.
 pub const AUTHORIZER: &str = keys::AUTHORIZER_CLASS_NAME.name;
@@ -145,22 +146,20 @@ impl Authorizer {
         if has_acls { is_allowed } else { policy.allows_by_default() }
     }
 
-    /// Whether the principal may be allowed anything at all. Reads every ACL.
+    /// Whether the principal may be allowed anything at all.
     #[must_use]
     pub fn allows_anything(&self, acls: &Acls, identity: &Identity) -> bool {
         let resources = [ResourceType::TOPIC, ResourceType::GROUP, ResourceType::CLUSTER];
-        let mut own = resources
-            .into_iter()
-            .flat_map(|resource| acls.of_type(resource))
-            .flat_map(|entries| of_identity(entries, identity));
+        let operations = Operation(i8::MIN)..=Operation(i8::MAX);
+        let has_grant =
+            |resource| grants(acls, identity, resource, operations.clone()).next().is_some();
         // No literal ACL has a NUL in its name, so this finds super users and
         // `allow.everyone.if.no.acl.found`.
         let is_open = |resource| self.allows(acls, identity, Operation::DESCRIBE, resource, "\0");
-        resources.into_iter().any(is_open) || own.any(|acl| acl.permission == Permission::ALLOW)
+        resources.into_iter().any(|resource| is_open(resource) || has_grant(resource))
     }
 
-    /// Whether there is any topic that the principal may write to (KIP-679). Reads every topic
-    /// pattern once.
+    /// Whether there is any topic that the principal may write to (KIP-679).
     pub fn allows_some_write(&self, acls: &Acls, identity: &Identity) -> bool {
         let may_write =
             |name: &str| self.allows(acls, identity, Operation::WRITE, ResourceType::TOPIC, name);
@@ -172,16 +171,24 @@ impl Authorizer {
                 may_write(&acl.name)
             }
         };
-        may_write("\0")
-            || acls
-                .of_type(ResourceType::TOPIC)
-                .flat_map(|entries| of_identity(entries, identity))
-                .any(|acl| {
-                    acl.permission == Permission::ALLOW
-                        && covers(acl, Operation::WRITE)
-                        && is_usable(acl)
-                })
+        let is_granted = |operation| {
+            grants(acls, identity, ResourceType::TOPIC, operation..=operation).any(is_usable)
+        };
+        may_write("\0") || is_granted(Operation::WRITE) || is_granted(Operation::ALL)
     }
+}
+
+/// The allowing ACLs for one of `operations` that apply to a client.
+fn grants<'a>(
+    acls: &'a Acls,
+    identity: &'a Identity,
+    resource: ResourceType,
+    operations: RangeInclusive<Operation>,
+) -> impl Iterator<Item = &'a Acl> {
+    [identity.principal(), EVERYONE]
+        .into_iter()
+        .flat_map(move |principal| acls.grants(principal, resource, &operations))
+        .filter(|acl| acl.applies_to_host(identity.ip()))
 }
 
 fn of_identity<'a>(entries: &'a Entries, identity: &'a Identity) -> impl Iterator<Item = &'a Acl> {
@@ -319,6 +326,20 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn grants_are_found_like_by_trying_all_names(all in proptest::collection::vec(acl(), 0..24)) {
+            let mut acls = Acls::default();
+            (0..).zip(&all).for_each(|(id, acl)| acls.insert(Uuid([id; 16]), acl.clone()));
+            (0..24).step_by(3).for_each(|id| drop(acls.remove(Uuid([id; 16]))));
+            let authorizer = Authorizer::new(&[(AUTHORIZER.to_owned(), STANDARD_AUTHORIZER.to_owned())].into());
+            let identity = Identity::user("a", [10, 0, 0, 1].into());
+            let mut names = all.iter().flat_map(|acl| [acl.name.clone(), format!("{}z", acl.name)]).chain(["z".to_owned()]);
+            let may_write = names.any(|name| authorizer.allows(&acls, &identity, Operation::WRITE, ResourceType::TOPIC, &name));
+            prop_assert_eq!(authorizer.allows_some_write(&acls, &identity), may_write);
+            let has_grant = acls.iter().any(|(_, acl)| acl.permission == Permission::ALLOW && acl.principal != "User:b" && acl.host != "10.0.0.2");
+            prop_assert_eq!(authorizer.allows_anything(&acls, &identity), has_grant);
+        }
+
         #[test]
         fn the_index_decides_like_a_scan_of_all_acls(
             mut all in proptest::collection::vec(acl(), 0..24),
