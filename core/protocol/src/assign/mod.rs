@@ -5,12 +5,13 @@
 //! Where Kafka's result depends on the iteration order of a Java hash map, members and topics are
 //! sorted by name.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::collections::SharedSort as _;
-use crate::id::PartitionIndex;
 use crate::topic::{Topic, TopicPartition};
+use group::Group;
 
+mod group;
 mod ranges;
 mod sticky;
 mod sticky_equal;
@@ -70,28 +71,29 @@ impl Assignor {
     /// Assigns the partitions of `topics` (name and count) to `members`. Topics without subscribers
     /// are omitted.
     #[must_use]
-    pub fn assign(
+    pub fn assign<Topics: Borrow<BTreeSet<Topic>>>(
         self,
         topics: &BTreeMap<Topic, u32>,
-        members: &BTreeMap<MemberId, Member>,
+        members: &BTreeMap<MemberId, Member<Topics>>,
     ) -> Assignment {
         if members.is_empty() {
             return Assignment::new();
         }
+        let group = Group::new(topics, members);
         match self {
-            Self::Range => ranges::range(topics, members),
-            Self::RoundRobin => ranges::round_robin(topics, members),
-            Self::Sticky => sticky::assign(topics, members).assignment,
-            Self::CooperativeSticky => sticky::assign(topics, members).withhold_moves(),
+            Self::Range => ranges::range(&group),
+            Self::RoundRobin => ranges::round_robin(&group),
+            Self::Sticky => sticky::assign(&group).assignment,
+            Self::CooperativeSticky => sticky::assign(&group).withhold_moves(),
         }
     }
 }
 
 /// A member's subscription, as input to an assignor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
-    /// The subscribed topics.
-    pub topics: BTreeSet<Topic>,
+pub struct Member<Topics = BTreeSet<Topic>> {
+    /// The subscribed topics. A set that several members refer to is read only once.
+    pub topics: Topics,
     /// Its `group.instance.id`, if it is a static member.
     pub instance: Option<String>,
     /// The partitions that the member claims to have owned in `generation`. Only the sticky
@@ -99,26 +101,4 @@ pub struct Member {
     pub owned: Vec<TopicPartition>,
     /// The generation of `owned`; −1 if it has none. The newest claim to a partition wins.
     pub generation: i32,
-}
-
-/// The members in Kafka's order: static ones by instance id, then the others by member id.
-fn in_order(members: &BTreeMap<MemberId, Member>) -> Vec<(&MemberId, &Member)> {
-    let mut ordered: Vec<(&MemberId, &Member)> = members.iter().collect();
-    ordered.shared_sort_by_key(|(id, member)| {
-        (member.instance.is_none(), member.instance.as_deref(), *id)
-    });
-    ordered
-}
-
-fn empty_assignment(members: &BTreeMap<MemberId, Member>) -> Assignment {
-    members.keys().map(|id| (id.clone(), Vec::new())).collect()
-}
-
-fn partition(topic: &Topic, number: u32) -> TopicPartition {
-    TopicPartition {
-        topic: Topic::clone(topic),
-        partition: PartitionIndex(
-            i32::try_from(number).expect("a partition number fits the wire's i32"),
-        ),
-    }
 }

@@ -1,59 +1,58 @@
 //! The range and round-robin assignors, which ignore the previous assignment.
 
-use std::collections::BTreeMap;
-
-use super::{Assignment, Member, MemberId, Topic, empty_assignment, in_order, partition};
+use super::Assignment;
+use super::group::{Group, MemberIndex};
+use crate::collections::SharedSort as _;
 
 /// For each topic, each subscriber gets `n / m` consecutive partitions, and the first `n mod m` get
 /// one more.
-pub(super) fn range(
-    topics: &BTreeMap<Topic, u32>,
-    members: &BTreeMap<MemberId, Member>,
-) -> Assignment {
-    let ordered = in_order(members);
-    let mut assignment = empty_assignment(members);
-    for (topic, count) in topics {
-        let subscribers: Vec<&MemberId> =
-            ordered.iter().filter(|(_, m)| m.topics.contains(topic)).map(|(id, _)| *id).collect();
-        let Ok(subscriber_count) = u32::try_from(subscribers.len()) else { continue };
-        if subscriber_count == 0 {
-            continue;
-        }
-        let (each, extra) = (count / subscriber_count, count % subscriber_count);
+pub(super) fn range(group: &Group<'_>) -> Assignment {
+    let ordered = in_order(group);
+    let mut member_counts = vec![0_u32; group.subscriptions.len()];
+    for member in &group.members {
+        member_counts[member.subscription] += 1;
+    }
+    let mut subscriber_counts = vec![0_u32; group.topics.len()];
+    for (topics, members) in group.subscriptions.iter().zip(member_counts) {
+        topics.iter().for_each(|topic| subscriber_counts[*topic] += members);
+    }
+    let mut parts = vec![Vec::new(); ordered.len()];
+    for (topic, (_, count)) in group.topics.iter().enumerate() {
+        let (each, extra) = (count / subscriber_counts[topic], count % subscriber_counts[topic]);
+        let subscribers =
+            ordered.iter().filter(|member| group.topics_of(**member).contains(&topic));
         let mut from = 0;
-        for (position, id) in (0..).zip(subscribers) {
+        for (position, member) in (0..*count).zip(subscribers) {
             let until = from + each + u32::from(position < extra);
-            let partitions = assignment.get_mut(id).expect("every member has an entry");
-            partitions.extend((from..until).map(|number| partition(topic, number)));
+            parts[*member].extend((from..until).map(|number| (topic, number)));
             from = until;
         }
     }
-    assignment
+    group.assignment(parts)
 }
 
 /// Assigns all partitions in order to the members in turn, skipping members that do not subscribe
 /// to the topic.
-pub(super) fn round_robin(
-    topics: &BTreeMap<Topic, u32>,
-    members: &BTreeMap<MemberId, Member>,
-) -> Assignment {
-    let ordered = in_order(members);
-    let mut assignment = empty_assignment(members);
-    let mut turn = 0;
-    for (topic, count) in topics {
-        if !members.values().any(|member| member.topics.contains(topic)) {
-            continue;
-        }
+pub(super) fn round_robin(group: &Group<'_>) -> Assignment {
+    let mut turns = in_order(group).into_iter().cycle();
+    let mut parts = vec![Vec::new(); group.members.len()];
+    for (topic, (_, count)) in group.topics.iter().enumerate() {
         for number in 0..*count {
-            while !ordered[turn].1.topics.contains(topic) {
-                turn = (turn + 1) % ordered.len();
-            }
-            assignment
-                .get_mut(ordered[turn].0)
-                .expect("every member has an entry")
-                .push(partition(topic, number));
-            turn = (turn + 1) % ordered.len();
+            let member = turns
+                .find(|member| group.topics_of(*member).contains(&topic))
+                .expect("every topic has a subscriber");
+            parts[member].push((topic, number));
         }
     }
-    assignment
+    group.assignment(parts)
+}
+
+/// The members in Kafka's order: static ones by instance id, then the others by member id.
+fn in_order(group: &Group<'_>) -> Vec<MemberIndex> {
+    let mut ordered: Vec<MemberIndex> = (0..group.members.len()).collect();
+    ordered.shared_sort_by_key(|member| {
+        let instance = group.members[*member].instance;
+        (instance.is_none(), instance, *member)
+    });
+    ordered
 }

@@ -3,25 +3,16 @@
 
 use crate::collections::{SortedMap, SortedSet};
 use crate::{guard, probe};
-use std::collections::BTreeMap;
 
-use super::{
-    Assignment, Member, MemberId, Topic, TopicPartition, partition, sticky_equal, sticky_mixed,
-};
-
-/// A member's index in the order of ids.
-pub(super) type MemberIndex = usize;
-
-/// A partition as its topic's index in the order of names, and its number. Ordered as Kafka orders
-/// partitions.
-pub(super) type Part = (usize, u32);
+use super::group::{Group, MemberIndex, Part};
+use super::{Assignment, TopicPartition, sticky_equal, sticky_mixed};
 
 /// The input of an algorithm, with names replaced by indexes.
-pub(super) struct Problem {
+pub(super) struct Problem<'a> {
     /// The partition count of each topic that has a subscriber.
     pub(super) counts: Vec<u32>,
     /// The topics that each member subscribes to.
-    pub(super) subscriptions: Vec<SortedSet<usize>>,
+    pub(super) subscriptions: Vec<&'a SortedSet<usize>>,
     /// Each member's previous partitions, after resolving conflicting claims. It may no longer
     /// subscribe to their topics.
     pub(super) owned: Vec<Vec<Part>>,
@@ -35,76 +26,47 @@ pub(super) struct Problem {
 /// The complete assignment, before partitions are withheld.
 pub(super) struct StickyAssignment {
     pub(super) assignment: Assignment,
-    /// The partitions that change owner, and their new owners.
-    transferring: SortedMap<TopicPartition, MemberId>,
+    /// The partitions that change owner.
+    transferring: SortedSet<TopicPartition>,
 }
 
 /// The result of an algorithm: each member's partitions, and those that change owner if it tracks
 /// them.
 pub(super) struct Solution {
     pub(super) parts: Vec<Vec<Part>>,
-    pub(super) transferring: Option<SortedMap<Part, MemberIndex>>,
+    pub(super) transferring: Option<SortedSet<Part>>,
 }
 
-pub(super) fn assign(
-    topics: &BTreeMap<Topic, u32>,
-    members: &BTreeMap<MemberId, Member>,
-) -> StickyAssignment {
-    let subscribed: Vec<(&Topic, u32)> = topics
-        .iter()
-        .filter(|(topic, _)| members.values().any(|member| member.topics.contains(*topic)))
-        .map(|(topic, count)| (topic, *count))
-        .collect();
-    let ids: Vec<&MemberId> = members.keys().collect();
-    let problem = Problem::new(&subscribed, members);
-    let solution = if have_same_subscriptions(members) {
+pub(super) fn assign(group: &Group<'_>) -> StickyAssignment {
+    let problem = Problem::new(group);
+    let solution = if group.subscriptions.len() == 1 {
         sticky_equal::solve(&problem)
     } else {
         sticky_mixed::solve(&problem)
     };
     let transferring =
         solution.transferring.unwrap_or_else(|| problem.transferring(&solution.parts));
-    let name = |(topic, number): Part| partition(subscribed[topic].0, number);
     StickyAssignment {
-        assignment: ids
-            .iter()
-            .zip(solution.parts)
-            .map(|(id, parts)| ((*id).clone(), parts.into_iter().map(name).collect()))
-            .collect(),
-        transferring: transferring
-            .into_iter()
-            .map(|(part, to)| (name(part), ids[to].clone()))
-            .collect(),
+        assignment: group.assignment(solution.parts),
+        transferring: transferring.into_iter().map(|part| group.partition(part)).collect(),
     }
 }
 
-fn have_same_subscriptions(members: &BTreeMap<MemberId, Member>) -> bool {
-    let mut subscribed = members.values().map(|member| &member.topics);
-    let first = subscribed.next();
-    subscribed.all(|topics| Some(topics) == first)
-}
-
-impl Problem {
-    fn new(subscribed: &[(&Topic, u32)], members: &BTreeMap<MemberId, Member>) -> Self {
-        let position =
-            |topic: &Topic| subscribed.binary_search_by(|(name, _)| (*name).cmp(topic)).ok();
-        let subscriptions = members
-            .values()
-            .map(|member| member.topics.iter().filter_map(position).collect())
-            .collect();
-        let exists = |owned: &TopicPartition| {
-            let topic = position(&owned.topic)?;
-            let number = u32::try_from(owned.partition.0).ok()?;
-            (number < subscribed[topic].1).then_some((topic, number))
-        };
-        let claims: Vec<(i32, Vec<Part>)> = members
-            .values()
-            .map(|member| (member.generation, member.owned.iter().filter_map(exists).collect()))
+impl<'a> Problem<'a> {
+    fn new(group: &'a Group<'_>) -> Self {
+        let subscriptions =
+            (0..group.members.len()).map(|member| group.topics_of(member)).collect();
+        let claims: Vec<(i32, Vec<Part>)> = group
+            .members
+            .iter()
+            .map(|member| {
+                (member.generation, member.owned.iter().filter_map(|it| group.part(it)).collect())
+            })
             .collect();
         let (owned, disputed) = resolve_claims(&claims);
         let previous = older_claims(&claims);
         Self {
-            counts: subscribed.iter().map(|(_, count)| *count).collect(),
+            counts: group.topics.iter().map(|(_, count)| *count).collect(),
             subscriptions,
             owned,
             disputed,
@@ -113,7 +75,7 @@ impl Problem {
     }
 
     /// The partitions that move away from a member with a valid claim, and the disputed ones.
-    fn transferring(&self, parts: &[Vec<Part>]) -> SortedMap<Part, MemberIndex> {
+    fn transferring(&self, parts: &[Vec<Part>]) -> SortedSet<Part> {
         let by_part = |parts: &[Vec<Part>]| -> SortedMap<Part, MemberIndex> {
             parts
                 .iter()
@@ -127,7 +89,7 @@ impl Problem {
         moves.retain(|part, to| {
             owners.get(part).map_or(self.disputed.contains(part), |owner| *owner != *to)
         });
-        moves
+        moves.into_keys().collect()
     }
 
     /// Every partition, in order.
@@ -192,11 +154,8 @@ impl StickyAssignment {
     /// Removes the partitions that another member must revoke first. That member then rejoins, and
     /// the next rebalance assigns them (KIP-429).
     pub(super) fn withhold_moves(mut self) -> Assignment {
-        for (moved, to) in self.transferring {
-            self.assignment
-                .get_mut(&to)
-                .expect("moves go to members")
-                .retain(|part| *part != moved);
+        for parts in self.assignment.values_mut() {
+            parts.retain(|part| !self.transferring.contains(part));
         }
         self.assignment
     }

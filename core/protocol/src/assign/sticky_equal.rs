@@ -4,11 +4,12 @@
 use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 use std::collections::VecDeque;
 
-use super::sticky::{MemberIndex, Part, Problem, Solution};
+use super::group::{MemberIndex, Part};
+use super::sticky::{Problem, Solution};
 use crate::probe;
 
 struct Builder<'a> {
-    problem: &'a Problem,
+    problem: &'a Problem<'a>,
     /// The minimum number of partitions per member.
     min_quota: usize,
     /// The maximum number of partitions per member: `min_quota`, or one more.
@@ -20,10 +21,10 @@ struct Builder<'a> {
     revoked: SortedMap<Part, MemberIndex>,
     below_min: Vec<MemberIndex>,
     at_min: VecDeque<MemberIndex>,
-    transferring: SortedMap<Part, MemberIndex>,
+    transferring: SortedSet<Part>,
 }
 
-pub(super) fn solve(problem: &Problem) -> Solution {
+pub(super) fn solve(problem: &Problem<'_>) -> Solution {
     let members = problem.subscriptions.len();
     let total = problem.all_parts().count();
     let mut builder = Builder {
@@ -35,7 +36,7 @@ pub(super) fn solve(problem: &Problem) -> Solution {
         revoked: SortedMap::new(),
         below_min: Vec::new(),
         at_min: VecDeque::new(),
-        transferring: SortedMap::new(),
+        transferring: SortedSet::new(),
     };
     for member_index in 0..members {
         builder.keep(member_index);
@@ -109,7 +110,7 @@ impl Builder<'_> {
         let from_another =
             self.revoked.get(&part).is_some_and(|previous_owner| *previous_owner != member_index);
         if from_another || self.problem.disputed.contains(&part) {
-            self.transferring.insert(part, member_index);
+            self.transferring.insert(part);
         }
     }
 }

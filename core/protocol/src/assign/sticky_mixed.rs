@@ -4,11 +4,12 @@
 
 use crate::collections::{SharedSort as _, SortedMap, SortedSet};
 
-use super::sticky::{MemberIndex, Part, Problem, Solution};
+use super::group::{MemberIndex, Part};
+use super::sticky::{Problem, Solution};
 use crate::probe;
 
 struct Builder<'a> {
-    problem: &'a Problem,
+    problem: &'a Problem<'a>,
     /// The subscribers of each topic, in order.
     subscribers_by_topic: Vec<Vec<MemberIndex>>,
     parts: Vec<Vec<Part>>,
@@ -21,7 +22,7 @@ struct Builder<'a> {
     imbalance: Option<(MemberIndex, Part)>,
 }
 
-pub(super) fn solve(problem: &Problem) -> Solution {
+pub(super) fn solve(problem: &Problem<'_>) -> Solution {
     let mut builder = Builder::new(problem);
     let must_revoke = builder.keep();
     let rest: Vec<Part> = builder
@@ -39,7 +40,7 @@ pub(super) fn solve(problem: &Problem) -> Solution {
 }
 
 impl<'a> Builder<'a> {
-    fn new(problem: &'a Problem) -> Self {
+    fn new(problem: &'a Problem<'a>) -> Self {
         let subscribers = |topic: usize| {
             (0..problem.subscriptions.len())
                 .filter(|member_index| problem.subscriptions[*member_index].contains(&topic))
@@ -292,9 +293,10 @@ mod tests {
         let owned = [0..of_first, of_first..4]
             .map(|numbers| numbers.map(|number| (0, number)).collect())
             .into();
+        let topics = SortedSet::from([0]);
         let problem = Problem {
             counts: vec![4],
-            subscriptions: vec![[0].into(); 2],
+            subscriptions: vec![&topics; 2],
             owned,
             disputed: SortedSet::new(),
             previous: SortedMap::new(),

@@ -144,7 +144,7 @@ fn the_newest_generation_keeps_a_doubly_claimed_partition() {
 #[test]
 fn empty_groups_and_topics_are_handled() {
     for assignor in Assignor::ALL {
-        assert!(assignor.assign(&topics(&[("t0", 3)]), &BTreeMap::new()).is_empty());
+        assert!(assignor.assign(&topics(&[("t0", 3)]), &wants(&[])).is_empty());
         expect(
             assignor,
             &topics(&[]),
@@ -263,6 +263,19 @@ fn after(
 }
 
 proptest! {
+    #[test]
+    fn members_may_share_their_sets_of_topics((topics, members) in a_group()) {
+        let sets: Vec<&BTreeSet<Topic>> = members.values().map(|member| &member.topics).collect();
+        let share = |member: &Member| {
+            let topics = *sets.iter().find(|set| ***set == member.topics).unwrap();
+            Member { topics, instance: None, owned: Vec::new(), generation: -1 }
+        };
+        let sharing = members.iter().map(|(id, member)| (id.clone(), share(member))).collect();
+        for assignor in Assignor::ALL {
+            prop_assert_eq!(assignor.assign(&topics, &sharing), assignor.assign(&topics, &members));
+        }
+    }
+
     #[test]
     fn every_partition_is_assigned_once_to_a_subscriber((topics, members) in a_group()) {
         for assignor in Assignor::ALL {
