@@ -1,14 +1,14 @@
 //! The server-side assignors. They use the same algorithms as the client's assignors.
 
 use super::member::{PartitionSet, Subscription};
-use super::subscriptions::Matches;
+use super::subscriptions::expand;
 use crate::Topics;
 use crate::groups::group::MemberId;
 use klamm_protocol::assign::{Assignor as Algorithm, Member};
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::Uuid;
 use klamm_protocol::topic::{Topic, TopicPartition};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A server-side assignor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,18 +48,16 @@ impl Assignor {
         topics: &dyn Topics,
     ) -> BTreeMap<MemberId, PartitionSet> {
         let members: Vec<_> = members.into_iter().collect();
-        let matches = Matches::of(members.iter().map(|(_, subscription, _)| *subscription), topics);
-        let subscribed: Vec<SortedSet<&str>> = members
+        let (names, indexes) = expand(members.iter().map(|(_, it, _)| *it), topics);
+        let known = SubscribedTopics::of(names.iter().flatten().copied(), topics);
+        let sets: Vec<BTreeSet<Topic>> = names.iter().map(|names| known.existing(names)).collect();
+        let inputs = members
             .iter()
-            .map(|(_, subscription, _)| matches.subscribed_topics(subscription))
+            .zip(indexes)
+            .map(|((id, subscription, before), index)| {
+                (id.to_string(), known.member(subscription, &sets[index], *before))
+            })
             .collect();
-        let known = SubscribedTopics::of(subscribed.iter().flatten().copied(), topics);
-        let to_member =
-            |((id, subscription, before), subscribed): (
-                &(&MemberId, &Subscription, Option<&PartitionSet>),
-                &SortedSet<&str>,
-            )| { (id.to_string(), known.member(subscription, subscribed, *before)) };
-        let inputs = members.iter().zip(&subscribed).map(to_member).collect();
         let algorithm = match self {
             // Balance takes priority over stickiness, even if subscriptions differ.
             Self::Uniform => Algorithm::Sticky,
@@ -96,13 +94,17 @@ impl SubscribedTopics {
         known
     }
 
-    fn member(
+    fn existing(&self, names: &SortedSet<&str>) -> BTreeSet<Topic> {
+        let found = names.iter().filter_map(|name| self.ids.get_key_value(*name));
+        found.map(|(topic, _)| Topic::clone(topic)).collect()
+    }
+
+    fn member<'a>(
         &self,
         subscription: &Subscription,
-        subscribed: &SortedSet<&str>,
+        topics: &'a BTreeSet<Topic>,
         before: Option<&PartitionSet>,
-    ) -> Member {
-        let names = subscribed.iter().filter_map(|name| self.ids.get_key_value(*name));
+    ) -> Member<&'a BTreeSet<Topic>> {
         // A deleted and recreated topic has a new id, so it has no previous owners.
         let previous = before
             .into_iter()
@@ -111,7 +113,7 @@ impl SubscribedTopics {
         let part =
             |topic: &Topic, partition| TopicPartition { topic: Topic::clone(topic), partition };
         Member {
-            topics: names.map(|(topic, _)| Topic::clone(topic)).collect(),
+            topics,
             instance: subscription.instance.clone(),
             owned: previous
                 .flat_map(|(topic, indexes)| indexes.iter().map(move |index| part(topic, *index)))

@@ -6,8 +6,8 @@
 //! until then a new member has the current assignment epoch and no partitions. Changes of topics or
 //! subscriptions are never delayed.
 
-use super::heartbeat::subscription_key;
 use super::member::Subscription;
+use super::subscriptions::subscription_key;
 use super::{Context, Group};
 use crate::groups::group::MemberId;
 use klamm_protocol::time::Instant;

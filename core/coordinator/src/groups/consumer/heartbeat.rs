@@ -7,7 +7,7 @@ use super::member::{
     is_within, parts,
 };
 use super::reconcile::{MustRejoin, Target, reconcile, revoke_unsubscribed};
-use super::subscriptions::{subscribed_topics, validate};
+use super::subscriptions::{subscribed_topics, subscription_key, validate};
 use super::{ApiError, Change, Context, Epoch, Group, preferred};
 use crate::groups::Client;
 use crate::groups::group::MemberId;
@@ -155,12 +155,14 @@ impl Group {
             subscription: &subscription,
             replaces: replaces.as_ref(),
         };
-        let has_new_assignor = subscription.assignor != member.subscription.assignor && {
-            let updated = self.subscriptions(as_updated.own(), as_updated.without());
-            preferred(updated.map(|(_, it)| it), ctx.config) != self.assignor(ctx.config)
+        let has_new_assignor = || {
+            subscription.assignor != member.subscription.assignor && {
+                let updated = self.subscriptions(as_updated.own(), as_updated.without());
+                preferred(updated.map(|(_, it)| it), ctx.config) != self.assignor(ctx.config)
+            }
         };
         let Epoch { epoch, metadata_hash } =
-            self.plan_epoch(has_changed || has_new_assignor, &as_updated, ctx, &mut changes);
+            self.plan_epoch(has_changed || has_new_assignor(), &as_updated, ctx, &mut changes);
         // A member must not keep a topic that it has unsubscribed from, and a classic member would
         // rejoin until it has reached the group epoch.
         let may_wait = (is_new || !has_changed) && heartbeat.classic.is_none();
@@ -487,10 +489,6 @@ impl<'a> UpdatedMember<'a> {
     fn without(&self) -> Option<&'a MemberId> {
         self.replaces
     }
-}
-
-pub(super) fn subscription_key(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
-    (&subscription.topics, subscription.regex.as_deref())
 }
 
 /// The tombstones that remove a member.

@@ -7,6 +7,7 @@ use super::member::Subscription;
 use crate::Topics;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::pattern::{Matcher, SHARES_MAX, TOO_COMPLEX};
+use std::collections::BTreeSet;
 
 /// The maximum number of distinct expressions in one group.
 const EXPRESSIONS_MAX: usize = SHARES_MAX;
@@ -49,6 +50,11 @@ pub(super) fn validate<'a>(
     }
 }
 
+/// What decides the topics of a subscription.
+pub(super) fn subscription_key(subscription: &Subscription) -> (&BTreeSet<String>, Option<&str>) {
+    (&subscription.topics, subscription.regex.as_deref())
+}
+
 fn expressions<'a>(subscriptions: impl Iterator<Item = &'a Subscription>) -> SortedSet<&'a str> {
     subscriptions.filter_map(|subscription| subscription.regex.as_deref()).collect()
 }
@@ -88,33 +94,28 @@ pub(super) fn covered<'a, 't>(
         .collect()
 }
 
-/// The topics that match each expression of some subscriptions.
-pub(super) struct Matches<'a>(SortedMap<&'a str, Vec<&'a str>>);
-
-impl<'a> Matches<'a> {
-    pub(super) fn of(
-        subscriptions: impl Iterator<Item = &'a Subscription>,
-        topics: &'a dyn Topics,
-    ) -> Self {
-        let all = expressions(subscriptions);
-        Self(
-            all.iter()
-                .map(|expression| (*expression, matching(expression, all.len(), topics.names())))
-                .collect(),
-        )
-    }
-
-    /// The topics that one member subscribes to, whether or not they exist.
-    pub(super) fn subscribed_topics(&self, subscription: &'a Subscription) -> SortedSet<&'a str> {
-        let matching = subscription
-            .regex
-            .as_deref()
-            .and_then(|regex| self.0.get(regex))
-            .into_iter()
-            .flatten()
-            .copied();
-        subscription.topics.iter().map(String::as_str).chain(matching).collect()
-    }
+/// The topics of each of some subscriptions, whether or not they exist. Equal subscriptions are
+/// expanded once. Returns those sets, and the index of each subscription's set.
+pub(super) fn expand<'a>(
+    subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
+    topics: &'a dyn Topics,
+) -> (Vec<SortedSet<&'a str>>, Vec<usize>) {
+    let all = expressions(subscriptions.clone());
+    let matches: SortedMap<&str, Vec<&str>> = all
+        .iter()
+        .map(|expression| (*expression, matching(expression, all.len(), topics.names())))
+        .collect();
+    let (mut sets, mut known) = (Vec::new(), SortedMap::new());
+    let index_of = |subscription: &'a Subscription| {
+        let key @ (named, regex) = subscription_key(subscription);
+        *known.entry(key).or_insert_with(|| {
+            let matched = regex.into_iter().flat_map(|regex| &matches[&regex]).copied();
+            sets.push(named.iter().map(String::as_str).chain(matched).collect());
+            sets.len() - 1
+        })
+    };
+    let indexes = subscriptions.map(index_of).collect();
+    (sets, indexes)
 }
 
 /// The topics that any of the subscriptions includes.
@@ -122,14 +123,27 @@ pub(super) fn subscribed_topics<'a>(
     subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
     topics: &'a dyn Topics,
 ) -> SortedSet<&'a str> {
-    let matches = Matches::of(subscriptions.clone(), topics);
-    let named = subscriptions.flat_map(|subscription| &subscription.topics).map(String::as_str);
-    named.chain(matches.0.into_values().flatten()).collect()
+    expand(subscriptions, topics).0.into_iter().flatten().collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use klamm_metadata::controller::Image;
+
+    #[test]
+    fn equal_subscriptions_are_expanded_once() {
+        let subscription = |(name, regex): (&str, &str)| Subscription {
+            topics: [name.to_owned()].into(),
+            regex: Some(regex.to_owned()),
+            ..Subscription::default()
+        };
+        let all = [("a", "x"), ("b", "x"), ("a", "x"), ("a", "y"), ("b", "x")].map(subscription);
+        let image = Image::default();
+        let (sets, indexes) = expand(all.iter(), &image);
+        assert_eq!(sets, ["a", "b", "a"].map(|name| SortedSet::from([name])));
+        assert_eq!(indexes, [0, 1, 0, 2, 1]);
+    }
 
     #[test]
     fn a_long_list_of_names_fits_and_an_exponential_expression_does_not() {
