@@ -8,7 +8,7 @@
 //! Invariant: every valid entry on disk matches its segment, so that replaying it is harmless.
 //! [`Committer::release`] upholds this for truncation and deletion.
 
-use super::{Committer, acknowledge};
+use super::{Committer, acknowledge, record_sync};
 use crate::format::io::sync_file;
 use crate::journal::Leftovers;
 use crate::journal::frame::{self, Entry};
@@ -216,7 +216,10 @@ impl Committer {
         // It may have to wait for a sealed segment, which must not delay the next commit.
         let this = Arc::clone(self);
         self.cx.spawner.spawn(async move {
-            let outcome = acknowledge(&log, &round, outcome).await;
+            let outcome = match record_sync(&log, &round, outcome).await {
+                Ok(()) => acknowledge(&log, &round).await,
+                Err(fault) => Err(fault),
+            };
             this.complete(&log, requests, outcome);
         });
     }

@@ -35,13 +35,6 @@ impl<T> WaitingLogs<T> {
         state.is_running = !state.logs.is_empty();
         state.is_running.then(|| std::mem::take(&mut state.logs).into_values().collect())
     }
-
-    /// After `None` the task must end.
-    pub(super) fn take_first(&self) -> Option<T> {
-        let mut state = lock(&self.0);
-        state.is_running = !state.logs.is_empty();
-        state.logs.pop_first().map(|(_, log)| log)
-    }
 }
 
 #[cfg(test)]
@@ -53,7 +46,7 @@ mod tests {
         let waiting = WaitingLogs::new();
         assert_eq!([3, 1, 3, 2].map(|id| waiting.insert(LogId(id), id)), [true, true, false, true]);
         assert!(waiting.start());
-        assert_eq!((waiting.take_first(), waiting.take_all()), (Some(1), Some(vec![2, 3])));
+        assert_eq!(waiting.take_all(), Some(vec![1, 2, 3]));
         assert!(!waiting.start(), "the task is still syncing them");
         assert_eq!(waiting.take_all(), None);
         assert!(waiting.start());

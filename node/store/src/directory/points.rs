@@ -24,6 +24,9 @@ struct State {
     /// What the last one contains.
     saved: BTreeMap<String, Offset>,
     is_saving: bool,
+    /// The number of writes that have begun, and the number of the last one that has succeeded.
+    writes: u64,
+    saved_write: u64,
     /// Deleted logs that the checkpoint may still list. It can be written late, or not at all on a
     /// full disk.
     forgotten: BTreeSet<String>,
@@ -31,8 +34,14 @@ struct State {
 
 impl RecoveryPoints {
     pub(super) fn new(saved: BTreeMap<String, Offset>) -> Self {
-        let state =
-            State { current: saved.clone(), saved, is_saving: false, forgotten: BTreeSet::new() };
+        let state = State {
+            current: saved.clone(),
+            saved,
+            is_saving: false,
+            writes: 0,
+            saved_write: 0,
+            forgotten: BTreeSet::new(),
+        };
         Self { state: Mutex::new(state), saved: Signal::default() }
     }
 }
@@ -50,6 +59,11 @@ impl Dir {
     /// The recovery point of a log, as a start would find it.
     pub(crate) fn saved_point(&self, folder: &str) -> Offset {
         self.points().saved.get(folder).copied().unwrap_or_default()
+    }
+
+    /// Whether a start would find the log's current recovery point, or a higher one.
+    pub(crate) fn is_point_saved(&self, folder: &str) -> bool {
+        self.saved_point(folder) >= self.point(folder).unwrap_or_default()
     }
 
     pub(crate) fn set_point(&self, folder: &str, point: Offset) {
@@ -108,11 +122,18 @@ impl Dir {
         }
     }
 
-    /// Writes the checkpoint.
+    /// Writes the checkpoint. Callers that wait for a write in progress share the next one.
     pub(crate) async fn save_points(&self) -> Result<(), StoreFault> {
-        self.points.saved.until(|| !std::mem::replace(&mut self.points().is_saving, true)).await;
+        let earlier_writes = self.points().writes;
+        let is_saved = || self.points().saved_write > earlier_writes;
+        self.points.saved.until(|| is_saved() || !self.points().is_saving).await;
+        if is_saved() {
+            return Ok(());
+        }
         let (points, omitted) = {
-            let state = self.points();
+            let mut state = self.points();
+            state.is_saving = true;
+            state.writes += 1;
             (state.current.clone(), state.forgotten.clone())
         };
         let outcome = replace(&self.fs, POINTS_FILE, checkpoint::encode(&points).into()).await;
@@ -121,17 +142,35 @@ impl Dir {
             state.is_saving = false;
             if outcome.is_ok() {
                 state.forgotten.retain(|folder| !omitted.contains(folder));
-                state.saved = points;
+                (state.saved, state.saved_write) = (points, state.writes);
             }
         }
         self.points.saved.notify();
         outcome.map_err(|error| self.fault("replacing", POINTS_FILE, &error))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn point_writes(&self) -> u64 {
+        self.points().writes
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::future::try_join_all;
+
+    #[tokio::test]
+    async fn points_that_are_lowered_during_a_write_share_the_next() {
+        let (dir, _root) = Dir::temporary().await;
+        let folders: Vec<String> = (0..9).map(|index| format!("t-{index}")).collect();
+        folders.iter().for_each(|folder| dir.set_point(folder, Offset(9)));
+        let lower = async |folder: &String| {
+            dir.lower_point(folder, Some(Offset(1))).await.map(|()| dir.saved_point(folder))
+        };
+        assert_eq!(try_join_all(folders.iter().map(lower)).await, Ok(vec![Offset(1); 9]));
+        assert_eq!(dir.point_writes(), 2);
+    }
 
     #[tokio::test]
     async fn the_point_of_a_deleted_log_leaves_the_checkpoint_before_its_folder_is_reused() {
