@@ -170,13 +170,16 @@ impl Signal {
 
     /// Waits until `ready` returns true. It is called again after each `notify`.
     pub(crate) async fn until(&self, mut ready: impl FnMut() -> bool) {
+        let mut registered = None;
         poll_fn(|cx| {
             if ready() {
                 return Poll::Ready(());
             }
             let mut waiting = lock(&self.0);
             // One task may wait for several signals, and is polled for each.
-            if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
+            let own: Option<&Waker> = registered.and_then(|at: usize| waiting.get(at));
+            if !own.is_some_and(|waker| waker.will_wake(cx.waker())) {
+                registered = Some(waiting.len());
                 waiting.push(cx.waker().clone());
             }
             Poll::Pending

@@ -139,11 +139,10 @@ async fn find_time(
     from: Offset,
     until: Offset,
 ) -> Result<Option<FoundTime>, Failed> {
-    for view in views(log)? {
-        if view.span.end <= from || view.segment.base >= until || view.segment.max_timestamp < time
-        {
-            continue;
-        }
+    let may_match = |segment: &Segment, end: Offset| {
+        end > from && segment.base < until && segment.max_timestamp >= time
+    };
+    for view in views(log, may_match)? {
         mutant!(TimeLookupBelowStart, let from = from.min(view.segment.base));
         if let Some(found) = find_time_in(log, &view, time, from, until).await? {
             return Ok(Some(found));
@@ -152,10 +151,12 @@ async fn find_time(
     Ok(None)
 }
 
-fn views(log: &Log) -> Result<Vec<View>, StoreFault> {
+/// The segments that are wanted, given each one and its end.
+fn views(log: &Log, is_wanted: impl Fn(&Segment, Offset) -> bool) -> Result<Vec<View>, StoreFault> {
     let state = log.state();
     let segments = state.for_read()?;
-    Ok(segments.all().filter_map(|(segment, _)| view_of(log, segments, segment.base)).collect())
+    let wanted = segments.all().filter(|(segment, end)| is_wanted(segment, *end));
+    Ok(wanted.filter_map(|(segment, _)| view_of(log, segments, segment.base)).collect())
 }
 
 /// The segment that may hold `offset`: the last one that begins at or below it.

@@ -71,7 +71,11 @@ impl LogTable {
 
     pub(crate) fn end_deletion(&self, log: &Log) {
         self.remove(log);
-        lock(&self.0).deleting.retain(|_, deleting| deleting.id != log.id);
+        let deleting = &mut lock(&self.0).deleting;
+        // Otherwise a newer log of that name is being deleted too.
+        if deleting.get(&log.folder).is_some_and(|last| last.id == log.id) {
+            deleting.remove(&log.folder);
+        }
     }
 
     /// The logs that were removed since the last call.

@@ -270,7 +270,8 @@ impl Files {
         self.forget_files(log);
         let inner = &mut *lock(&self.0.inner);
         inner.places.remove(&log);
-        inner.versions.retain(|(of, _), _| *of != log);
+        let versions = (log, Offset(i64::MIN))..=(log, Offset(i64::MAX));
+        inner.versions.extract_if(versions, |_, _| true).for_each(drop);
     }
 
     #[cfg(test)]

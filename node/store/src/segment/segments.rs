@@ -265,7 +265,9 @@ impl Segments {
 
     /// Replaces sealed segments with their compacted copy.
     pub(crate) fn swap(&mut self, bases: &[Offset], copy: Segment) {
-        self.sealed.retain(|base, _| !bases.contains(base));
+        for base in bases {
+            self.sealed.remove(base);
+        }
         self.sealed.insert(copy.base, copy);
     }
 
