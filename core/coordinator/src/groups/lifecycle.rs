@@ -65,7 +65,7 @@ impl StateMachine for Coordinator {
         self.start_shard(now, at, None);
     }
 
-    fn on_unloaded(&mut self, _: PartitionIndex, shard: Shard) {
+    fn on_unloaded(&mut self, _: PartitionIndex, shard: &Shard) {
         probe!("a coordinator's shard was dropped");
         for entry in shard.groups.values() {
             for (token, response) in entry.group.waiting() {

@@ -44,6 +44,13 @@ impl CoordinatorShard for Shard {
     fn replay_marker(&mut self, marker: Marker) {
         self.end_transaction(marker.producer, marker.is_commit, Mark::LOADED);
     }
+
+    fn free_next(&mut self) -> Option<usize> {
+        let Some((_, entry)) = self.groups.pop_first() else {
+            return self.by_topic.pop_first().map(|_| 1);
+        };
+        Some(1 + entry.group.member_count() + entry.offsets.len())
+    }
 }
 
 impl Shard {

@@ -22,6 +22,16 @@ impl TopicIndex {
         }
     }
 
+    /// Removes a group of the first topic.
+    pub(super) fn pop_first(&mut self) -> Option<String> {
+        let groups = self.0.values_mut().next()?;
+        let group = groups.pop_first();
+        if groups.is_empty() {
+            self.0.pop_first();
+        }
+        group
+    }
+
     /// The topic's first group, or the one that follows `last`.
     pub(super) fn next_group(&self, topic: &str, last: Option<&str>) -> Option<&String> {
         self.0.get(topic)?.range::<str, _>(after(last)).next()

@@ -1,7 +1,7 @@
 //! The lifecycle of a shard, from its election to its unloading, and of the waits for its appends.
 
 use super::appends::InFlightAppends;
-use super::shard::replay_batch;
+use super::shard::{CoordinatorShard as _, replay_batch};
 use super::{
     Decision, Failure, Mark, Phase, Replay, Runtime, Slot, StateMachine, Timer, Wait, WaitId,
 };
@@ -12,6 +12,9 @@ use klamm_protocol::time::{Instant, Now};
 use klamm_protocol::wire::batch::Batch;
 use std::collections::VecDeque;
 use std::ops::Range;
+
+/// The work of carrying out a decision, such as an append, in the units of a step.
+const DECISION_WORK: usize = 8;
 
 /// The operations of the runtime that call back into its coordinator. Every [`StateMachine`] has
 /// them, and none can replace them.
@@ -122,8 +125,9 @@ pub trait Lifecycle: StateMachine {
         );
         runtime.timers.retain(|(_, shard, _)| *shard != at);
         if slot.is_replayed() {
-            self.on_unloaded(at, slot.shard);
+            self.on_unloaded(at, &slot.shard);
         }
+        self.runtime_mut().unloaded.push(slot.shard);
         while let Some(wait) = self.runtime_mut().waits.pop_shard(at) {
             self.fail(wait, Failure::Unloaded(at));
         }
@@ -131,20 +135,27 @@ pub trait Lifecycle: StateMachine {
 
     /// When to call `tick`.
     fn deadline(&self) -> Option<Instant> {
-        let Runtime { timers, steps, waits, .. } = self.runtime();
-        let next_work = steps.deadline().or_else(|| timers.first().map(|(due, ..)| *due));
+        let Runtime { timers, steps, waits, unloaded, .. } = self.runtime();
+        let next_work = steps
+            .deadline()
+            .or_else(|| (!unloaded.is_empty()).then(Instant::default))
+            .or_else(|| timers.first().map(|(due, ..)| *due));
         next_work.into_iter().chain(waits.deadline()).min()
     }
 
-    /// Fires the expired timers that fit into a step, and fails the waits that have timed out.
+    /// Frees unloaded shards and fires expired timers, as far as that fits into a step. Fails the
+    /// waits that have timed out.
     fn tick(&mut self, now: Now, topics: &dyn Topics) {
         self.runtime_mut().steps.advance(now.at);
+        self.runtime_mut().free_unloaded(now);
         while let Some((at, timer)) = self.runtime_mut().pop_timer(now.at) {
+            let decided = self.runtime().decisions.len();
             match timer {
                 Timer::Coordinator(timer) => self.on_timer(now, at, timer, topics),
                 Timer::Replay => continue_replay(self, now, at),
             }
-            self.runtime_mut().add_work(now, 1);
+            let decisions = self.runtime().decisions.len().saturating_sub(decided);
+            self.runtime_mut().add_work(now, 1 + DECISION_WORK * decisions);
         }
         while let Some(wait) = self.runtime_mut().waits.pop_expired(now.at) {
             self.fail(wait, Failure::TimedOut);
@@ -160,6 +171,17 @@ pub trait Lifecycle: StateMachine {
 impl<M: StateMachine> Lifecycle for M {}
 
 impl<M: StateMachine> Runtime<M> {
+    fn free_unloaded(&mut self, now: Now) {
+        while self.may_work()
+            && let Some(shard) = self.unloaded.last_mut()
+        {
+            match shard.free_next() {
+                Some(work) => self.add_work(now, work),
+                None => drop(self.unloaded.pop()),
+            }
+        }
+    }
+
     fn pop_timer(&mut self, now: Instant) -> Option<(PartitionIndex, Timer<M::Timer>)> {
         let (due, ..) = self.timers.first()?;
         if now < *due || !self.may_work() {

@@ -6,7 +6,7 @@
 //! passed the last append that changed the state it reports. If an append is lost or the leadership
 //! ends, the shard is dropped, and serves no request until it is loaded from the log again.
 //!
-//! Loading and cleaning up proceed in bounded steps. A coordinator counts such work with
+//! Loading, unloading and cleaning up proceed in bounded steps. A coordinator counts such work with
 //! `Runtime::add_work`. When `Runtime::may_work` turns false, it sets a timer for the rest, which
 //! fires in a later step.
 //!
@@ -25,6 +25,7 @@ pub use decision::Decision;
 pub use lifecycle::Lifecycle;
 pub use shard::CoordinatorShard;
 pub(crate) use shard::rebuild;
+pub use steps::Steps;
 pub use waits::{Failure, Wait, WaitId};
 
 use crate::Topics;
@@ -39,7 +40,7 @@ use klamm_protocol::wire::batch::{Batch, Compression};
 use klamm_protocol::wire::record::{BatchBuilder, Identity, Payload};
 use std::collections::VecDeque;
 use std::fmt::Debug;
-use steps::Steps;
+use steps::STEP_WORK;
 use waits::Waits;
 
 /// A coordinator, as its runtime sees it. Its state is split into shards, one for each partition of
@@ -63,7 +64,7 @@ pub trait StateMachine: Sized {
     /// All records of a shard have been replayed. It serves requests after `Runtime::activate`.
     fn on_loaded(&mut self, now: Now, at: PartitionIndex);
     /// A replayed shard has been dropped, with its timers. Its waits fail next.
-    fn on_unloaded(&mut self, at: PartitionIndex, shard: Self::Shard);
+    fn on_unloaded(&mut self, at: PartitionIndex, shard: &Self::Shard);
     /// A timer has expired.
     fn on_timer(&mut self, now: Now, at: PartitionIndex, timer: Self::Timer, topics: &dyn Topics);
     /// All appends that `waiter` needs are committed.
@@ -111,6 +112,8 @@ enum Timer<T> {
 #[derive(Clone, Debug)]
 pub struct Runtime<M: StateMachine> {
     slots: SortedMap<PartitionIndex, Slot<M::Shard>>,
+    /// Unloaded shards whose memory is yet to be freed.
+    unloaded: Vec<M::Shard>,
     next_load: u64,
     waits: Waits<M::Waiter>,
     timers: SortedSet<(Instant, PartitionIndex, Timer<M::Timer>)>,
@@ -124,10 +127,11 @@ impl<M: StateMachine> Default for Runtime<M> {
     fn default() -> Self {
         Self {
             slots: SortedMap::new(),
+            unloaded: Vec::new(),
             next_load: 0,
             waits: Waits::default(),
             timers: SortedSet::new(),
-            steps: Steps::default(),
+            steps: Steps::new(STEP_WORK),
             uncertainty_ms: 0,
             decisions: VecDeque::new(),
         }

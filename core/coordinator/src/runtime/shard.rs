@@ -16,6 +16,9 @@ pub trait CoordinatorShard: Clone + Debug + Default {
     fn replay_record(&mut self, header: &BatchHeader, record: &Payload) -> Result<(), Malformed>;
     /// Ends a producer's transaction.
     fn replay_marker(&mut self, _marker: Marker) {}
+    /// Frees a part of an unloaded shard. Returns the work that this took, or `None` if the rest is
+    /// small enough to drop.
+    fn free_next(&mut self) -> Option<usize>;
 }
 
 /// The shard that a log with these batches holds.

@@ -1,7 +1,7 @@
 //! Divides the work that no request asks for into steps, between which the broker serves requests.
 //!
 //! ```text
-//!   Working ──STEP_WORK done──► Ended ──next input──► Paused ──PAUSE──► Working
+//!   Working ──the step is full──► Ended ──next input──► Paused ──PAUSE──► Working
 //! ```
 //!
 //! The time does not advance within an input, so a pause that began in the step itself could be
@@ -17,52 +17,61 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Work that is this much later belongs to another step, which needs no pause before it.
 const STEP_DURATION: Duration = Duration::from_millis(50);
 
+/// Counts work, and says when to pause.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Steps {
+pub struct Steps {
+    size: usize,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
     Working { since: Instant, work: usize },
     Ended { at: Instant },
     Paused { until: Instant },
 }
 
-impl Default for Steps {
-    fn default() -> Self {
-        Self::Working { since: Instant::default(), work: 0 }
-    }
-}
-
 impl Steps {
-    pub(super) fn may_work(self) -> bool {
-        matches!(self, Self::Working { .. })
+    /// A step ends after `size` units of work.
+    pub fn new(size: usize) -> Self {
+        Self { size, state: State::Working { since: Instant::default(), work: 0 } }
     }
 
-    pub(super) fn add_work(&mut self, now: Instant, units: usize) {
-        let Self::Working { since, work } = self else { return };
+    /// Whether the current step has room for more work.
+    pub fn may_work(self) -> bool {
+        matches!(self.state, State::Working { .. })
+    }
+
+    /// Counts work towards the current step.
+    pub fn add_work(&mut self, now: Instant, units: usize) {
+        let State::Working { since, work } = &mut self.state else { return };
         if now.since(*since) >= STEP_DURATION {
             *since = now;
             *work = 0;
         }
         *work += units;
-        if *work >= STEP_WORK {
-            *self = Self::Ended { at: now };
+        if *work >= self.size {
+            self.state = State::Ended { at: now };
         }
     }
 
     /// When to call `advance`, if it is between two steps.
-    pub(super) fn deadline(self) -> Option<Instant> {
-        match self {
-            Self::Working { .. } => None,
-            Self::Ended { at } => Some(at.after(Duration::from_nanos(1))),
-            Self::Paused { until } => Some(until),
+    pub fn deadline(self) -> Option<Instant> {
+        match self.state {
+            State::Working { .. } => None,
+            State::Ended { at } => Some(at.after(Duration::from_nanos(1))),
+            State::Paused { until } => Some(until),
         }
     }
 
-    pub(super) fn advance(&mut self, now: Instant) {
+    /// Begins or ends a pause, if that is due.
+    pub fn advance(&mut self, now: Instant) {
         if self.deadline().is_none_or(|deadline| now < deadline) {
             return;
         }
-        *self = match self {
-            Self::Ended { .. } => Self::Paused { until: now.after(PAUSE) },
-            Self::Working { .. } | Self::Paused { .. } => Self::Working { since: now, work: 0 },
+        self.state = match self.state {
+            State::Ended { .. } => State::Paused { until: now.after(PAUSE) },
+            State::Working { .. } | State::Paused { .. } => State::Working { since: now, work: 0 },
         };
     }
 }

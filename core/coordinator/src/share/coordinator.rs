@@ -242,7 +242,7 @@ impl StateMachine for ShareCoordinator {
         self.schedule_resume(now, at);
     }
 
-    fn on_unloaded(&mut self, at: PartitionIndex, _: Shard) {
+    fn on_unloaded(&mut self, at: PartitionIndex, _: &Shard) {
         self.prunable.retain(|(partition, _)| *partition != at);
     }
 

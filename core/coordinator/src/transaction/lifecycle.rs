@@ -55,7 +55,7 @@ impl StateMachine for TransactionCoordinator {
         );
     }
 
-    fn on_unloaded(&mut self, at: PartitionIndex, _: Shard) {
+    fn on_unloaded(&mut self, at: PartitionIndex, _: &Shard) {
         self.events.push_back(Event::Unloaded(at));
     }
 

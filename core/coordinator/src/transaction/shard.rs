@@ -43,6 +43,10 @@ impl CoordinatorShard for Shard {
         }
         Ok(())
     }
+
+    fn free_next(&mut self) -> Option<usize> {
+        self.entries.pop_first().map(|_| 1)
+    }
 }
 
 impl Shard {

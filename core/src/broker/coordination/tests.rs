@@ -36,6 +36,10 @@ impl CoordinatorShard for Count {
         self.0 += 1;
         Ok(())
     }
+
+    fn free_next(&mut self) -> Option<usize> {
+        None
+    }
 }
 
 /// Has one shard. It responds to an increment once its record is committed.
@@ -77,7 +81,7 @@ impl StateMachine for Counter {
         self.0.activate(at);
     }
 
-    fn on_unloaded(&mut self, _: PartitionIndex, _: Count) {}
+    fn on_unloaded(&mut self, _: PartitionIndex, _: &Count) {}
 
     fn on_timer(&mut self, _: Now, _: PartitionIndex, (): (), _: &dyn Topics) {}
 
