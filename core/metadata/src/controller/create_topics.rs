@@ -36,11 +36,7 @@ pub(super) struct PartitionBudget {
 impl PartitionBudget {
     pub(super) fn of(planner: &Planner<'_>) -> Self {
         let limit = Limits::new(planner.image.layers(planner.config)).get(Limit::Partitions);
-        Self {
-            left: limit
-                .saturating_sub(planner.image.topics().map(|topic| topic.partitions.len()).sum()),
-            limit,
-        }
+        Self { left: limit.saturating_sub(planner.image.partition_count()), limit }
     }
 
     pub(super) fn check(&self, partitions: usize) -> Result<(), ApiError> {
@@ -75,7 +71,8 @@ impl Planner<'_> {
         let too_many =
             wanted_partitions(request, self.config.get(keys::NUM_PARTITIONS)) > PARTITIONS_MAX;
         let (unique, duplicates) = split_duplicates(request);
-        let mut taken = collisions(self.image);
+        // The names that this request creates, by their `collision_key`.
+        let mut taken = BTreeMap::new();
         let mut budget = PartitionBudget::of(self);
         for requested in unique {
             let result = if too_many {
@@ -158,12 +155,13 @@ impl Planner<'_> {
                 format!("Topic '{name}' already exists."),
             ));
         }
-        match taken.get(&name::collision_key(name)) {
-            Some(other) if name.contains(['.', '_']) => {
+        let key = name::collision_key(name);
+        match taken.get(&key).map(String::as_str).or_else(|| self.image.colliding_topic(&key)) {
+            Some(other) => {
                 let message = format!("Topic '{name}' collides with existing topic: {other}");
                 Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
             }
-            Some(_) | None => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -381,15 +379,6 @@ fn wanted_partitions(request: &CreateTopicsRequest, default: i32) -> i64 {
         (assigned, _) => i64::try_from(assigned).unwrap_or(i64::MAX),
     };
     request.topics.iter().map(wanted).fold(0, i64::saturating_add)
-}
-
-/// The existing names that could collide, keyed by their form in metric names.
-fn collisions(image: &Image) -> BTreeMap<String, String> {
-    image
-        .topics()
-        .filter(|t| t.name.contains(['.', '_']))
-        .map(|t| (name::collision_key(&t.name), t.name.to_string()))
-        .collect()
 }
 
 /// An unused topic id. Kafka reserves the first hundred ids, and avoids those whose text starts

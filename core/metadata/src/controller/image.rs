@@ -134,6 +134,17 @@ impl Image {
         self.topics.get(&id).map(Arc::as_ref)
     }
 
+    /// The name of a topic that has this `collision_key`.
+    pub(super) fn colliding_topic(&self, key: &str) -> Option<&str> {
+        self.topic(key).map(|topic| &*topic.name).or_else(|| self.index.dotted_name(key))
+    }
+
+    /// The number of partitions of all topics.
+    #[must_use]
+    pub fn partition_count(&self) -> usize {
+        self.index.partition_count()
+    }
+
     /// Every topic, by name.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.names.values().map(|id| self.topic_by_id(*id).expect("each name has its topic"))
@@ -527,6 +538,7 @@ impl Image {
         }
         let name: Arc<str> = record.name.as_str().into();
         self.names.insert(name.clone(), record.topic_id);
+        self.index.add_topic(&name);
         self.topics.insert(
             record.topic_id,
             Arc::new(Topic { id: record.topic_id, name, partitions: BTreeMap::new() }),
@@ -542,6 +554,7 @@ impl Image {
             self.index.update(PartitionId { topic: id, index: *index }, Some(partition), None);
         }
         self.names.remove(&topic.name);
+        self.index.remove_topic(&topic.name);
         guard!(SettingsOutlive, self.configs.remove(&Resource::topic(&topic.name)));
         Ok(Change::TopicDeleted { topic: id, name: topic.name.clone() })
     }

@@ -1,5 +1,5 @@
-//! An index from brokers to their partitions, so that fencing a broker does not scan all
-//! partitions.
+//! Indexes of the topics and partitions, so that neither fencing a broker nor creating a topic
+//! scans all of them.
 //!
 //! It is derived state, maintained during replay, and can be rebuilt from the partitions.
 
@@ -7,15 +7,20 @@ use super::image::Partition;
 use klamm_protocol::collections::SortedMap;
 use klamm_protocol::id::BrokerId;
 use klamm_protocol::id::PartitionId;
+use klamm_protocol::topic::name::collision_key;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-/// The sets of partitions that the controller looks up.
+/// What the controller looks up.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub(super) struct Index {
     assigned: SortedMap<BrokerId, BTreeSet<PartitionId>>,
     led: SortedMap<BrokerId, BTreeSet<PartitionId>>,
     leaderless: BTreeSet<PartitionId>,
     imbalanced: BTreeSet<PartitionId>,
+    partition_count: usize,
+    /// The topic names that differ from their `collision_key`, after that key.
+    dotted_names: BTreeSet<(String, Arc<str>)>,
 }
 
 impl Index {
@@ -39,6 +44,26 @@ impl Index {
         &self.imbalanced
     }
 
+    pub(super) fn partition_count(&self) -> usize {
+        self.partition_count
+    }
+
+    /// A topic name with a period that has this `collision_key`.
+    pub(super) fn dotted_name(&self, key: &str) -> Option<&str> {
+        let (found, name) = self.dotted_names.range((key.to_owned(), Arc::default())..).next()?;
+        (found == key).then_some(name)
+    }
+
+    pub(super) fn add_topic(&mut self, name: &Arc<str>) {
+        if name.contains('.') {
+            self.dotted_names.insert((collision_key(name), Arc::clone(name)));
+        }
+    }
+
+    pub(super) fn remove_topic(&mut self, name: &Arc<str>) {
+        self.dotted_names.remove(&(collision_key(name), Arc::clone(name)));
+    }
+
     /// Updates the index for a partition that changed from `before` to `after`.
     pub(super) fn update(
         &mut self,
@@ -46,8 +71,11 @@ impl Index {
         before: Option<&Partition>,
         after: Option<&Partition>,
     ) {
+        // Most changes keep the replicas.
+        let is_reassigned = before.map(|it| &it.replicas) != after.map(|it| &it.replicas);
         if let Some(before) = before {
-            for broker in &before.replicas {
+            self.partition_count -= 1;
+            for broker in before.replicas.iter().filter(|_| is_reassigned) {
                 remove(&mut self.assigned, *broker, id);
             }
             if let Some(leader) = before.leader {
@@ -57,7 +85,8 @@ impl Index {
             self.imbalanced.remove(&id);
         }
         if let Some(after) = after {
-            for broker in &after.replicas {
+            self.partition_count += 1;
+            for broker in after.replicas.iter().filter(|_| is_reassigned) {
                 self.assigned.entry(*broker).or_default().insert(id);
             }
             match after.leader {
@@ -75,6 +104,7 @@ impl Index {
     pub(super) fn recount<'a>(topics: impl Iterator<Item = &'a super::image::Topic>) -> Self {
         let mut index = Self::default();
         for topic in topics {
+            index.add_topic(&topic.name);
             for (at, partition) in &topic.partitions {
                 index.update(PartitionId { topic: topic.id, index: *at }, None, Some(partition));
             }

@@ -187,7 +187,7 @@ impl ClusterGauges {
         let fenced = image.brokers().values().filter(|broker| broker.is_fenced).count();
         Self {
             topics: image.topics().count(),
-            partitions: image.topics().map(|topic| topic.partitions.len()).sum(),
+            partitions: image.partition_count(),
             leaderless: image.leaderless().len(),
             imbalanced: image.imbalanced().len(),
             active_brokers: image.brokers().len() - fenced,

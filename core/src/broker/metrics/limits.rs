@@ -39,7 +39,7 @@ impl UsageCounter {
 
     /// Adds the partitions of the cluster.
     pub fn add_partitions(&mut self, image: &Image) {
-        self.add([(Limit::Partitions, image.topics().map(|topic| topic.partitions.len()).sum())]);
+        self.add([(Limit::Partitions, image.partition_count())]);
     }
 
     fn add(&mut self, amounts: impl IntoIterator<Item = (Limit, usize)>) {
