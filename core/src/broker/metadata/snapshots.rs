@@ -208,7 +208,8 @@ impl MetadataManager {
         let is_allowed = !self.snapshots.is_writing
             && !replicas.storage().is_deleting()
             && matches!(cx.phase(), Phase::Joining | Phase::Running);
-        if is_due && is_allowed && !self.images.is_in_transaction() {
+        let is_complete = !self.images.is_in_transaction() && !self.images.is_within_batch();
+        if is_due && is_allowed && is_complete {
             self.write_snapshot(cx, replicas);
         }
     }
