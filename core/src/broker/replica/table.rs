@@ -108,8 +108,8 @@ impl ReplicaTable {
         self.get_mut(id)?.follower_mut()
     }
 
+    /// For changes that no fetch can observe: the replicas do not count as changed.
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
-        self.changed.extend(self.all.keys());
         self.touched.add_all();
         self.all.values_mut()
     }
