@@ -15,6 +15,10 @@ use tracing::{debug, warn};
 
 /// How long to wait when the system has no descriptors left.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Connections accepted before the other tasks run and the sockets are polled. The rest of a burst
+/// waits in the listen backlog, and not ahead of the requests of established connections.
+const AT_ONCE: usize = 8;
+
 /// Accepts connections of one listener until the core has halted.
 pub(crate) async fn accept(
     listener: Listener,
@@ -24,7 +28,10 @@ pub(crate) async fn accept(
     limiter: Arc<Limiter>,
     mut stop: watch::Receiver<bool>,
 ) {
-    loop {
+    for count in 1_usize.. {
+        if count.is_multiple_of(AT_ONCE) {
+            tokio::task::yield_now().await;
+        }
         let accepted = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,

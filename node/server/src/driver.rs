@@ -40,8 +40,8 @@ use tracing::{error, info, warn};
 pub(crate) const EVENTS_MAX: usize = 1024;
 /// Inputs taken at once, before the clock is read again.
 const AT_ONCE: usize = 256;
-/// How long requests are decided without a break, in which connections on the same thread encode
-/// and send the responses.
+/// How long requests or store outcomes are handled without a break, in which connections on the
+/// same thread encode and send the responses.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// What connections tell the driver.
@@ -207,11 +207,8 @@ impl Driver {
                 fetches_from_files = !fetches_from_files;
                 self.report(Report::FetchFromFiles(fetches_from_files));
             }
-            for (ticket, outcome) in inbox.stored.take() {
-                self.appending.remove(&ticket);
-                if let Some(halt) = self.input(Input::Stored { ticket, outcome }) {
-                    return halt;
-                }
+            if let Some(halt) = self.outcomes(&mut inbox.stored).await {
+                return halt;
             }
             let halt = match turn {
                 Turn::Stored => None,
@@ -230,6 +227,25 @@ impl Driver {
 
     pub(crate) fn broker_epoch(&self) -> Option<i64> {
         self.broker.view().intact_broker_epoch()
+    }
+
+    /// Handles store outcomes for one slice. Requests get a turn before the rest.
+    async fn outcomes(&mut self, stored: &mut OutcomeReceiver) -> Option<Halt> {
+        stored.receive();
+        let mut slice_start = None;
+        while let Some((ticket, outcome)) = stored.pop() {
+            self.appending.remove(&ticket);
+            if let Some(halt) = self.input(Input::Stored { ticket, outcome }) {
+                return Some(halt);
+            }
+            let now = self.last_input.at;
+            if now.since(*slice_start.get_or_insert(now)) >= SLICE && stored.has_backlog() {
+                self.store.flush();
+                tokio::task::yield_now().await;
+                break;
+            }
+        }
+        None
     }
 
     async fn events(&mut self, events: &mut Vec<Event>) -> Option<Halt> {
@@ -455,9 +471,10 @@ async fn wait(
     link_events: &mut Vec<LinkEvent>,
     events: &mut Vec<Event>,
 ) -> Turn {
+    let has_backlog = inbox.stored.has_backlog();
     tokio::select! {
         biased;
-        () = inbox.stored.urgent() => Turn::Stored,
+        () = inbox.stored.urgent(), if !has_backlog => Turn::Stored,
         // Before the clients, who may never pause: what other nodes answer is awaited by all of
         // them.
         n = inbox.link_events.recv_many(link_events, AT_ONCE) => {
@@ -470,6 +487,7 @@ async fn wait(
             Turn::Events
         }
         () = timer.fired() => Turn::Deadline,
+        () = std::future::ready(()), if has_backlog => Turn::Stored,
     }
 }
 

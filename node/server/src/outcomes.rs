@@ -3,6 +3,7 @@
 
 use klamm_log::store::Outcome;
 use klamm_protocol::id::Ticket;
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
@@ -10,7 +11,10 @@ type Outcomes = Vec<(Ticket, Outcome)>;
 
 pub(crate) fn channel() -> (OutcomeSender, OutcomeReceiver) {
     let (queue, (wake, woken)) = (Queue::default(), mpsc::channel(1));
-    (OutcomeSender { queue: queue.clone(), wake }, OutcomeReceiver { queue, woken })
+    (
+        OutcomeSender { queue: queue.clone(), wake },
+        OutcomeReceiver { queue, woken, backlog: VecDeque::new() },
+    )
 }
 
 #[derive(Clone, Default)]
@@ -42,6 +46,8 @@ impl OutcomeSender {
 pub(crate) struct OutcomeReceiver {
     queue: Queue,
     woken: mpsc::Receiver<()>,
+    /// Received, and not handled yet.
+    backlog: VecDeque<(Ticket, Outcome)>,
 }
 
 impl OutcomeReceiver {
@@ -50,8 +56,18 @@ impl OutcomeReceiver {
         self.woken.recv().await.expect("the store outlives the driver");
     }
 
-    pub(crate) fn take(&mut self) -> Outcomes {
-        std::mem::take(&mut self.queue.lock())
+    /// Adds all that has been sent to the backlog.
+    pub(crate) fn receive(&mut self) {
+        self.backlog.extend(self.queue.lock().drain(..));
+    }
+
+    /// The oldest outcome of the backlog.
+    pub(crate) fn pop(&mut self) -> Option<(Ticket, Outcome)> {
+        self.backlog.pop_front()
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
     }
 }
 
@@ -67,10 +83,9 @@ mod tests {
         for (ticket, is_urgent) in [(1, false), (2, true), (3, false)] {
             sender.send(vec![(Ticket(ticket), Ok(Stored::Done))], is_urgent);
             assert_eq!(receiver.urgent().now_or_never().is_some(), is_urgent);
+            receiver.receive();
         }
-        assert_eq!(
-            receiver.take().iter().map(|(ticket, _)| ticket.0).collect::<Vec<_>>(),
-            [1, 2, 3]
-        );
+        let tickets = std::iter::from_fn(|| receiver.pop()).map(|(ticket, _)| ticket.0);
+        assert_eq!(tickets.collect::<Vec<_>>(), [1, 2, 3]);
     }
 }
