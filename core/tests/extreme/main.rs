@@ -11,3 +11,4 @@ mod groups;
 mod node;
 mod property;
 mod requests;
+mod steps;
