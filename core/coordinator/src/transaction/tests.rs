@@ -261,6 +261,7 @@ fn waiting_requests_fail_when_the_shard_moves() {
     rig.coordinator.unload(SHARD);
     rig.submit(INIT);
     assert_eq!(rig.outcomes, [Err(ErrorCode::NOT_COORDINATOR), Err(ErrorCode::NOT_COORDINATOR)]);
+    rig.coordinator.tick(rig.now, &Image::default());
     assert_eq!(rig.coordinator.deadline(), None);
 }
 

@@ -226,6 +226,7 @@ fn waiting_requests_fail_when_the_leadership_ends() {
     assert_eq!(bench.joined(waiting).error_code, ErrorCode::NOT_COORDINATOR);
     assert_eq!(bench.heartbeat("g", &leader, 1), ErrorCode::NOT_COORDINATOR);
     assert_eq!(bench.list(&[], &[]), Ok(Vec::new()));
+    bench.coordinator.tick(bench.now, &bench.catalog);
     assert_eq!(bench.coordinator.deadline(), None, "nothing is left to be done");
 }
 

@@ -31,8 +31,17 @@ fn step(bench: &mut Bench) {
     bench.pass(Duration::from_millis(1) + Duration::from_nanos(1));
 }
 
+/// Unloads all shards, and waits until they are freed.
+fn unload(bench: &mut Bench) {
+    for index in 0..3 {
+        bench.coordinator.unload(PartitionIndex(index));
+    }
+    bench.pass(Duration::from_secs(1));
+}
+
 /// Elects all shards again, and completes their reads together.
 fn reload(bench: &mut Bench) {
+    unload(bench);
     bench.loads_wait = true;
     for index in 0..3 {
         bench.elect(PartitionIndex(index));
@@ -133,10 +142,7 @@ fn a_shard_serves_no_offset_of_a_topic_that_was_deleted_during_its_load() {
 fn unloading_a_shard_ends_its_steps() {
     let mut bench = with_many_groups();
     reload(&mut bench);
-    for index in 0..3 {
-        bench.coordinator.unload(PartitionIndex(index));
-    }
-    step(&mut bench);
+    unload(&mut bench);
     assert_eq!(bench.coordinator.deadline(), None);
 }
 

@@ -94,6 +94,7 @@ fn reloading_a_shard_does_not_postpone_its_snapshots() {
     let mut coordinator = ShareCoordinator::new(Layers::of_static(&Properties::new()));
     for seconds in [0, 299] {
         coordinator.load(now(seconds), SHARDS[0], 2, Offset::ZERO..Offset::ZERO, Offset::ZERO);
+        coordinator.tick(now(seconds), &AnyTopic);
         assert_eq!(coordinator.deadline(), Some(at(300)));
     }
 }
