@@ -3,6 +3,7 @@
 #![deny(unsafe_code)]
 
 mod conformance;
+mod load;
 mod run;
 
 use anyhow::{Context as _, Result};
@@ -36,6 +37,9 @@ enum Command {
     /// Check a running cluster's responses against a model of Kafka. Exits with 0 if all are
     /// allowed, 1 if not, 2 if undecided.
     Conformance(conformance::Conformance),
+    /// The load generator of the benchmarks.
+    #[command(hide = true)]
+    Load(load::Load),
 }
 
 #[derive(clap::Args)]
@@ -90,6 +94,10 @@ fn main() -> ExitCode {
         Command::Conformance(arguments) => match arguments.run() {
             Ok(code) => return code,
             Err(why) => (Err(why), UNDECIDED),
+        },
+        Command::Load(arguments) => match arguments.run() {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(why) => (Err(why), NOT_RUN),
         },
     };
     match verdict {
