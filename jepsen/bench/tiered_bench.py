@@ -1,15 +1,12 @@
 """Measures tiered storage with SeaweedFS on loopback, each figure beside its baseline. The client is `klamm bench`, with records of 1 KB.
 
 produce   throughput and CPU of one node with and without tiering, at full speed and at two rates that uploads sustain
-read      one consumer of a remote backlog, and parallel downloads of its objects, with 50 ms added to each request. The
-          downloads are whole, in ranges, and in ranges that are relayed to a second socket (relay.py)
 memory    a node's peak memory while it uploads and serves a backlog, and with a million remote segments
 replica   the time to add a replica to a partition, and to one with ten times as much in the bucket
 """
 
 import argparse
 import contextlib
-import http.client
 import json
 import os
 import re
@@ -20,7 +17,7 @@ import subprocess
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -30,18 +27,13 @@ import harness
 import tiers
 from cluster import Cluster
 from commands import expect
-from delay_proxy import delaying
 from harness import Settings, require, retry
-from relay import relaying
 from tiered_stores import Seaweed
-from tiers import EARLIEST, EARLIEST_LOCAL, LATEST, TIERED
+from tiers import EARLIEST_LOCAL, LATEST, TIERED
 
 MB, RECORD_BYTES = 10**6, 1000
-DELAY_SECONDS, PROXY_PORT = 0.05, 170
 # Of the rate that uploads sustain without a consumer. On a small machine, the last can overload the node and fail.
 PACED_PERCENT = (50, 80)
-# What a node reads ahead with one request.
-RANGE_BYTES = 4 << 20
 REMOTE_ONLY = TIERED | {"local.retention.bytes": 0}
 # Shorter than the defaults, so that the last records of a load do not wait for minutes.
 INTERVALS = {"remote.log.upload.interval.ms": 1000, "remote.log.manager.task.interval.ms": 1000, "log.segment.delete.delay.ms": 0}
@@ -51,17 +43,6 @@ MANIFEST_HEADER, MANIFEST_ENTRY = struct.Struct(">4sQQiiqqQI"), struct.Struct(">
 def cpu_seconds(process: subprocess.Popen[bytes]) -> float:
     # Linux's clock id for a process's CPU time.
     return time.clock_gettime((~process.pid << 3) | 2)
-
-
-@contextlib.contextmanager
-def on_cores(cores: Sequence[int]) -> Iterator[None]:
-    """The threads and processes that start meanwhile stay on these cores."""
-    before = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, cores)
-    try:
-        yield
-    finally:
-        os.sched_setaffinity(0, before)
 
 
 def peak_mib(cluster: Cluster) -> float:
@@ -100,14 +81,14 @@ def show(name: str, unit: str, baseline: tuple[str, list[float]], measured: tupl
 
 
 class Benchmarks:
-    def __init__(self, args: argparse.Namespace, folder: Path, store: Seaweed, other_cores: Sequence[int]) -> None:
-        self.args, self.folder, self.store, self.other_cores = args, folder, store, other_cores
+    def __init__(self, args: argparse.Namespace, folder: Path, store: Seaweed) -> None:
+        self.args, self.folder, self.store = args, folder, store
         self.megabytes: int = args.mb
         self.rounds = range(args.rounds)
 
     @contextlib.contextmanager
-    def cluster(self, name: str, count: int = 1, store_port: int | None = None) -> Iterator[Cluster]:
-        settings: Settings = self.store.settings(name, store_port) | INTERVALS
+    def cluster(self, name: str, count: int = 1) -> Iterator[Cluster]:
+        settings: Settings = self.store.settings(name) | INTERVALS
         with Cluster(self.args.klamm, self.folder / name, self.args.port, settings, count) as cluster:
             cluster.start_brokers()
             yield cluster
@@ -142,57 +123,6 @@ class Benchmarks:
                         tiers.wait_uploaded(cluster, topic)
                 for name, unit, key in (("produce and consume", "MB/s", "megabytes_per_second"), ("end-to-end p99", "ms", "p99_ms")):
                     show(f"{name} at {rate:.0f} MB/s", unit, ("local", [paced["local"][key]]), ("tiered", [paced["tiered"][key]]))
-
-    def read(self) -> None:
-        port, downloads = self.args.port + PROXY_PORT, self.args.downloads
-        sizes: dict[str, int] = {}
-        speeds: dict[str, list[float]] = defaultdict(list)
-        store_cpu: dict[str, list[float]] = defaultdict(list)
-
-        def download(requests: Sequence[tuple[str, range | None]], is_relayed: bool) -> None:
-            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection, relaying() as relay:
-                for key, span in requests:
-                    content = self.store.send(connection, "GET", key, span=span)
-                    sizes.setdefault(key, len(content))
-                    if is_relayed:
-                        relay(content)
-
-        def download_all(name: str, requests: Sequence[tuple[str, range | None]], is_relayed: bool = False) -> None:
-            start, cpu = time.monotonic(), cpu_seconds(self.store.process)
-            with ThreadPoolExecutor(downloads) as pool:
-                list(pool.map(download, [requests[first::downloads] for first in range(downloads)], [is_relayed] * downloads))
-            record(name, sum(sizes.values()) / MB / (time.monotonic() - start), cpu)
-
-        def record(name: str, speed: float, cpu_before: float) -> None:
-            speeds[name].append(speed)
-            store_cpu[name].append((cpu_seconds(self.store.process) - cpu_before) / self.megabytes * 1000)
-
-        with (
-            delaying(port, self.store.port, DELAY_SECONDS),
-            on_cores(self.other_cores),
-            self.cluster("read", store_port=port) as cluster,
-        ):
-            for topic, config in (("local", {}), ("backlog", REMOTE_ONLY)):
-                cluster.create(topic, [[1]], config)
-                produce(cluster, topic, self.megabytes)
-            tiers.wait_uploaded(cluster, "backlog", EARLIEST_LOCAL)
-            keys = sorted(key for key in self.store.keys("read/") if "/segments/" in key)
-            for _ in self.rounds:
-                download_all("objects", [(key, None) for key in keys])
-                ranges = [(key, range(at, at + RANGE_BYTES)) for key in keys for at in range(0, sizes[key], RANGE_BYTES)]
-                download_all("ranges", ranges)
-                download_all("relayed ranges", ranges, is_relayed=True)
-                # A restart empties the cache.
-                cluster.crash()
-                cluster.start_brokers()
-                tiers.offset(cluster, "backlog", 0, EARLIEST)
-                cpu = cpu_seconds(self.store.process)
-                record("one consumer", consume(cluster, "backlog", self.megabytes), cpu)
-                speeds["local"].append(consume(cluster, "local", self.megabytes))
-        for baseline in ("objects", "ranges", "relayed ranges"):
-            for name, unit, values in (("remote backlog", "MB/s", speeds), ("the store's CPU", "ms per MB", store_cpu)):
-                show(name, unit, (f"{downloads} downloads of {baseline}", values[baseline]), ("one consumer", values["one consumer"]))
-        show("one consumer", "MB/s", ("local", speeds["local"]), ("remote", speeds["one consumer"]))
 
     def memory(self) -> None:
         peaks = {}
@@ -259,30 +189,23 @@ def manifest(sequence: int, count: int) -> bytes:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (Benchmarks.produce, Benchmarks.read, Benchmarks.memory, Benchmarks.replica)}
+    parts = {part.__name__: part for part in (Benchmarks.produce, Benchmarks.memory, Benchmarks.replica)}
     parser = harness.arguments(__doc__)
     parser.add_argument("klamm", type=harness.binary, help="the binary to measure")
     parser.add_argument("--part", action="append", choices=parts, help="may be repeated (default: all)")
     parser.add_argument("--mb", type=int, default=1000, help="the size of each load (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
-    parser.add_argument("--downloads", type=int, default=16, help="parallel downloads (default: %(default)s)")
     parser.add_argument("--segments", type=int, default=1_000_000, help="the length of the manifest (default: %(default)s)")
-    parser.add_argument("--split-cores", action="store_true", help="with --part read: the store and its readers get half of the cores each")
     parser.add_argument("--store-dir", type=Path, help="a directory for the store's data, such as /dev/shm (default: the nodes' disk)")
     args = parser.parse_args()
-    cores = sorted(os.sched_getaffinity(0))
-    if args.split_cores and (args.part != ["read"] or len(cores) < 2):
-        parser.error("--split-cores needs two cores, and `--part read` alone")
-    store_cores, other_cores = (cores[: len(cores) // 2], cores[len(cores) // 2 :]) if args.split_cores else (cores, cores)
     with (
         harness.workspace() as folder,
         tempfile.TemporaryDirectory(dir=args.store_dir) if args.store_dir else contextlib.nullcontext(folder) as store_folder,
-        on_cores(store_cores),
         Seaweed(Path(store_folder), args.port) as store,
     ):
         store.warm_up()
         for part in args.part or parts:
-            parts[part](Benchmarks(args, folder, store, other_cores))
+            parts[part](Benchmarks(args, folder, store))
 
 
 if __name__ == "__main__":

@@ -1,24 +1,16 @@
 """Measures klamm and Apache Kafka side by side, with the same clients and acks=all. It needs an idle machine.
 
   load      Produce, consume and end-to-end latency, on 6 and on 1,000 partitions, in interleaved rounds. Some cases run with the
-            Java clients as well as with librdkafka. Each round also measures the disk without a broker.
+            Java clients as well as with librdkafka.
   latency   Only the latency cases of `load`.
-  curve     End-to-end latency at rising rates, on one node with 1,000 partitions.
   mixed     The latency of a tailing consumer during a cold read and compaction (one node), and a replica rebuild (three nodes).
-  upkeep    The CPU time of compacting 12 million keys, the bytes that klamm reads after a crash, and the system calls per
-            record, on one node. Counting those needs perf and root.
   scale     Creation, first writes, idle cost, failover and restart with many topics, on three nodes of klamm alone.
   failover  The longest end-to-end latency while one of three nodes stops. Kafka is not warmed up, and has one round.
-
-The peer `minimal` is minimal.c: the least that a broker must do to sync each record, on one or three replicas, before it acknowledges it.
-The peers `hand-off`, `files` and `journal` are that program with those options; the last two also verify each batch. `leaders` has a
-process for each node, with a hand-off and a journal, and `work` also spends 100 µs on each batch.
-These two and `files` have a `-no-sync` variant.
 
 The peers of one cluster size start once and are warmed up, Kafka until its JIT compilers are nearly idle. Only one is under load at a time.
 Latency counts from a record's intended send time. A case that loses or fails a record is a failure, and the exit code is then 1.
 
-Results are appended to OUT/results.jsonl, so a second run with the same OUT adds rounds. The report goes to stdout and the plot to OUT.
+Results are appended to OUT/results.jsonl, so a second run with the same OUT adds rounds. The report goes to stdout.
 The nodes' data is kept under TMPDIR, which must be on the disk to be measured and have about 40 GB free.
 """
 
@@ -34,12 +26,12 @@ from pathlib import Path
 
 import harness
 
-from . import curve, disk, failover, load, mixed, peers, report, scale, tools, upkeep
-from .peers import FSYNC, KAFKA, MINIMAL, MINIMAL_PEERS, OLD, PAGE_CACHE, Peer
+from . import disk, failover, load, mixed, peers, report, scale, tools
+from .peers import FSYNC, KAFKA, OLD, PAGE_CACHE, Peer
 from .results import FILE, Results, progress
 
-PARTS = ("load", "latency", "curve", "mixed", "upkeep", "scale", "failover")
-DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA, *MINIMAL_PEERS)
+PARTS = ("load", "latency", "mixed", "scale", "failover")
+DEFAULT_PEERS = (FSYNC, PAGE_CACHE, KAFKA)
 PORTS_PER_PEER = 10
 
 
@@ -47,13 +39,13 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser("jepsen/bench/compare", None, __doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("klamm", nargs="?", type=harness.binary, metavar="KLAMM", help="a release build")
-    add("--report", type=Path, metavar="OUT", help="print the tables and draw the plot of earlier results, without measuring")
+    add("--report", type=Path, metavar="OUT", help="print the tables of earlier results, without measuring")
     add("--part", action="append", choices=PARTS, help="may be repeated (default: all)")
-    add("--rounds", type=int, help="rounds of `load`, `latency`, `mixed` and `failover`; the other parts run once (default: 3)")
+    add("--rounds", type=int, help="rounds of `load`, `latency`, `mixed` and `failover`; `scale` runs once (default: 3)")
     add("--nodes", default="1,3", choices=("1", "3", "1,3"), metavar="1,3", help="cluster sizes; `scale` and `failover` always have three")
     add("--peers", default=",".join(DEFAULT_PEERS), help="a subset of the default, %(default)s")
     add("--old", type=harness.binary, metavar="BINARY", help="another klamm build, added as a peer in page-cache mode")
-    add("--out", type=Path, help="the folder for results, plot and node logs (default: a new one in target/bench)")
+    add("--out", type=Path, help="the folder for results and node logs (default: a new one in target/bench)")
     add("--port", type=int, default=24000, help="the nodes use loopback ports PORT+1 to PORT+199 (default: %(default)s)")
     add("--backlog-gb", type=float, help="`mixed`: the size of the cold backlog (default: 10)")
     add("--topics", type=int, help="`scale`: the number of topics (default: 18000)")
@@ -76,8 +68,6 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"unknown peers: {', '.join(sorted(unknown))}")
     options.peers += [OLD] if options.old else []
     options.nodes = [int(count) for count in options.nodes.split(",")]
-    if "curve" in (options.part or ()) and 1 not in options.nodes:
-        parser.error("`curve` runs on one node; add 1 to --nodes")
     options.part = options.part or PARTS
     options.out = options.out or tools.HERE.parents[2] / "target/bench" / time.strftime("%Y%m%d-%H%M%S")
     return options
@@ -86,10 +76,7 @@ def parse_arguments() -> argparse.Namespace:
 def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: int) -> None:
     """Runs the parts that share the clusters of one size."""
     has_latency = "load" in options.part or "latency" in options.part
-    has_wide_cases = has_latency or ("curve" in options.part and nodes == 1)
-    has_upkeep = "upkeep" in options.part and nodes == 1
-    names = [name for name in options.peers if has_wide_cases or (("mixed" in options.part or has_upkeep) and name in mixed.PEERS)]
-    names = [name for name in names if nodes in MINIMAL_PEERS.get(name, (nodes,))]
+    names = [name for name in options.peers if has_latency or ("mixed" in options.part and name in mixed.PEERS)]
     if not names:
         return
     tools.load_generator()
@@ -100,7 +87,9 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
         for index, name in enumerate(names):
             progress(f"starting {nodes}-node {name}")
             binary, port = options.old if name == OLD else options.klamm, options.port + PORTS_PER_PEER * index
-            clusters.append(stack.enter_context(peers.running(name, binary, folder / f"{name}-{nodes}", port, nodes, options.out / "logs")))
+            clusters.append(
+                stack.enter_context(peers.running(Peer(name, binary, folder / f"{name}-{nodes}", port, nodes), options.out / "logs"))
+            )
         for peer in clusters:
             load.warm_up(peer, sizes, options.quick)
         if has_latency:
@@ -109,30 +98,27 @@ def compare(options: argparse.Namespace, results: Results, folder: Path, nodes: 
             load.narrow_throughput(results, clusters, sizes)
         for _ in range(options.rounds if "mixed" in options.part else 0):
             mixed.run(results, clusters, options.backlog_gb, options.quick)
-        if has_upkeep:
-            upkeep.run(results, clusters, options.quick)
-        if not has_wide_cases:
+        if not has_latency:
             return
         # Last, because even idle partitions cost CPU, which would count against the cases above.
         for peer in clusters:
             load.create_wide_topic(peer, sizes, options.quick)
         disk.wait_until_calm(folder, sizes.calm_seconds)
-        if has_latency:
-            load.wide_latency(results, clusters, sizes, options.rounds)
-        if "curve" in options.part and nodes == 1:
-            curve.run(results, [peer for peer in clusters if peer.name not in MINIMAL_PEERS or peer.name == MINIMAL], options.quick)
+        load.wide_latency(results, clusters, sizes, options.rounds)
         for _ in rounds:
             load.wide_throughput(results, clusters, sizes)
 
 
 def measure_scale(options: argparse.Namespace, results: Results, folder: Path) -> None:
-    with peers.running(FSYNC, options.klamm, folder / "scale", options.port, scale.NODES, options.out / "logs") as peer:
+    with peers.running(Peer(FSYNC, options.klamm, folder / "scale", options.port, scale.NODES), options.out / "logs") as peer:
         scale.run(results, peer, options.topics, options.keep, options.kill_controller, options.quick)
 
 
 def measure_failover(options: argparse.Namespace, results: Results, folder: Path) -> None:
     for name in (name for name in options.peers if name in (FSYNC, KAFKA)):
-        with peers.running(name, options.klamm, folder / f"failover-{name}", options.port, failover.NODES, options.out / "logs") as peer:
+        with peers.running(
+            Peer(name, options.klamm, folder / f"failover-{name}", options.port, failover.NODES), options.out / "logs"
+        ) as peer:
             failover.run(results, peer, 1 if name == KAFKA else options.rounds)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from harness import CheckError
 
-from . import disk, memory, tools, usage
+from . import memory, tools, usage
 from .peers import Peer
 from .results import Figures
 
@@ -100,8 +100,7 @@ def memory_for(peer: Peer, records: int, size: int) -> contextlib.AbstractContex
 def produce(peer: Peer, topic: str, records: int, size: int, *properties: str) -> Figures:
     with connected(peer, "produce", topic, properties, records=records, size=size) as generator, memory_for(peer, records, size):
         generator.start()
-        figures = generator.finish()
-    return figures | {"written_mib_per_s": figures["records_per_s"] * size * peer.count / disk.MIB}
+        return generator.finish()
 
 
 def fill(peer: Peer, topic: str, records: int, size: int = KIB, keys: int = 0) -> None:

@@ -1,19 +1,17 @@
 """Control of the page cache, and the disk's own speed."""
 
-import json
+import contextlib
 import os
-import subprocess
 import tempfile
 import time
-import zlib
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import IO
 
-from harness import CheckError
+from .results import progress
 
-from . import memory, tools
-from .results import Figures, progress
-
+FILES = 6
 MIB = 1 << 20
 BLOCK = os.urandom(MIB)
 STALL_SECONDS, CALM_LIMIT_SECONDS = 0.02, 30
@@ -34,42 +32,20 @@ def wait_until_calm(folder: Path, seconds: float = 4) -> None:
         progress("the disk still stalls; measuring anyway")
 
 
-def floor(folder: Path, *arguments: object) -> Figures:
-    """Runs floor.c, which uses the disk of `folder` without a broker."""
-    done = subprocess.run([tools.compiled("floor"), *map(str, arguments)], cwd=folder, capture_output=True, text=True)
-    if done.returncode:
-        raise CheckError(done.stderr.strip())
-    figures: Figures = json.loads(done.stdout)
-    return figures
+def append_rate(folder: Path, size: int) -> float:
+    """MiB per second without a broker. Each of six threads appends 1 MiB at a time to its file, and syncs it."""
 
-
-def append_rate(folder: Path, method: str, size: int) -> Figures:
-    os.sync()
-    with memory.reserved(size):
-        return floor(folder, "append", method, size // MIB)
-
-
-def rewrite(path: Path, pieces: int, keep_one_in: int) -> None:
-    """Checksums a file. Then it does so again, while it copies some of each piece to a new file and syncs that."""
-    with path.open("rb", buffering=0) as source:
-        while block := source.read(MIB):
-            zlib.crc32(block)
-        blocks = source.tell() // MIB // pieces
-        source.seek(0)
-        for _ in range(pieces):
-            with tempfile.TemporaryFile(dir=path.parent, buffering=0) as copy:
-                for _ in range(blocks):
-                    zlib.crc32(block := source.read(MIB))
-                    copy.write(block[: MIB // keep_one_in])
-                os.fdatasync(copy.fileno())
-
-
-def copy(path: Path, target: Path) -> None:
-    """Syncs after each MiB, as a follower does after each fetch."""
-    with path.open("rb", buffering=0) as source, target.open("wb", buffering=0) as file:
-        while block := source.read(MIB):
-            file.write(block)
+    def append(file: IO[bytes]) -> None:
+        for _ in range(blocks):
+            file.write(BLOCK)
             os.fdatasync(file.fileno())
+
+    blocks = size // MIB // FILES
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(FILES) as pool:
+        files = [stack.enter_context(tempfile.TemporaryFile(dir=folder, buffering=0)) for _ in range(FILES)]
+        start = time.monotonic()
+        list(pool.map(append, files))
+        return FILES * blocks / (time.monotonic() - start)
 
 
 def evict(paths: Iterable[Path]) -> None:

@@ -31,7 +31,7 @@ def stop_one(peer: Peer, is_leader: bool, is_controller: bool, signal_number: in
             time.sleep(BEFORE_SECONDS)
             peer.cluster.signal(victim, signal_number)
             tail.finish()
-        peer.start_brokers(victim)
+        peer.cluster.start_brokers(victim)
         peer.cluster.wait_in_sync(topic)
     return client.percentiles(client.read_latencies(peer)[RATE * BEFORE_SECONDS // 2 :])
 

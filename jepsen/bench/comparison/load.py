@@ -8,16 +8,12 @@ from functools import partial
 
 from . import client, disk
 from .client import JAVA, KIB, LARGE_QUEUE, LINGER_0, NO_STICKY_PARTITION
-from .peers import FILES, FILES_NO_SYNC, JOURNAL, KAFKA, LEADER_PEERS, MINIMAL_PEERS, WIDE_PARTITIONS, Peer
+from .peers import KAFKA, WIDE_PARTITIONS, Peer
 from .results import Figures, Results, progress
 
 RATE = 2000
 WIDE_TOPIC = "wide"
 PRODUCE_1_KIB = "produce 1 KiB"
-# The layouts of minimal.c with a file for each partition. They take part only in throughput cases.
-WIDE_LAYOUTS = (FILES, FILES_NO_SYNC, JOURNAL)
-# The methods of floor.c.
-APPENDS = {"sync": "page cache", "writeback": "page cache, early writeback", "direct": "direct I/O", "uring": "direct I/O with io_uring"}
 # Six of them fill one request of the Java producer. Its default is 16 KiB.
 LARGE_BATCHES = "batch.size=170000"
 # Kafka is warm when its JIT compilers use at most this share of its CPU time. No load is repeated for longer than the limit.
@@ -75,7 +71,7 @@ def warm_up(peer: Peer, sizes: Sizes, quick: bool) -> None:
 def create_wide_topic(peer: Peer, sizes: Sizes, quick: bool) -> None:
     """Also warms the peer up for it."""
     progress(f"creating {WIDE_PARTITIONS:,} partitions on {peer.name}")
-    peer.create(WIDE_TOPIC, peer.spread(WIDE_PARTITIONS))
+    peer.cluster.create(WIDE_TOPIC, peer.spread(WIDE_PARTITIONS))
     client.fill(peer, WIDE_TOPIC, 2000 if quick else 20_000, keys=1_000_000)
     load = partial(client.produce, peer, WIDE_TOPIC, sizes.records_wide // 2, KIB, NO_STICKY_PARTITION)
     repeat_until_warm(peer, load, quick)
@@ -88,10 +84,7 @@ def record(results: Results, case: str, peer: Peer, measure: Callable[[], Figure
 
 def throughput(results: Results, peer: Peer, label: str, records: int, size: int) -> None:
     with peer.topic("throughput") as topic:
-        if (
-            record(results, f"produce {label}", peer, partial(client.produce, peer, topic, records, size))
-            and peer.name not in MINIMAL_PEERS
-        ):
+        if record(results, f"produce {label}", peer, partial(client.produce, peer, topic, records, size)):
             record(results, f"consume {label}", peer, partial(client.consume, peer, topic, records))
             if size < KIB:
                 record(results, f"consume {label}, large queue", peer, partial(client.consume, peer, topic, records, *LARGE_QUEUE))
@@ -99,7 +92,7 @@ def throughput(results: Results, peer: Peer, label: str, records: int, size: int
 
 
 def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -> None:
-    clients = {case: [LINGER_0]} | ({} if peer.name in MINIMAL_PEERS else {f"{case}, Java": [LINGER_0, JAVA]})
+    clients = {case: [LINGER_0], f"{case}, Java": [LINGER_0, JAVA]}
     for name, properties in clients.items():
         record(results, name, peer, partial(client.end_to_end, peer, topic, RATE, sizes.warmup_seconds, sizes.seconds, *properties))
     # At the full rate, three nodes and the client saturate two cores.
@@ -109,15 +102,11 @@ def latency(results: Results, case: str, peer: Peer, topic: str, sizes: Sizes) -
 
 
 def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
-    for method, name in APPENDS.items() if peers[0].count == 1 else ():
-        measure = partial(disk.append_rate, peers[0].cluster.folder, method, sizes.records_1_kib * KIB)
-        results.record("disk", f"append, {name}", "disk", 1, measure)
-    peers = [peer for peer in peers if peer.name not in (JOURNAL, *LEADER_PEERS)]
     for peer in peers:
         throughput(results, peer, "100 B", sizes.records_100_b, 100)
     for peer in peers:
         throughput(results, peer, "1 KiB", sizes.records_1_kib, KIB)
-    for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS):
+    for peer in peers:
         with peer.topic("throughput") as topic:
             measure = partial(client.produce, peer, topic, sizes.records_1_kib // 2, KIB, JAVA, LARGE_BATCHES)
             record(results, f"{PRODUCE_1_KIB}, Java", peer, measure)
@@ -126,26 +115,23 @@ def narrow_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> 
 
 def narrow_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds: int) -> None:
     """No topic is deleted before the last round has ended."""
-    folder, nodes = peers[0].cluster.folder, peers[0].count
     with contextlib.ExitStack() as stack:
-        topics = [(peer, stack.enter_context(peer.topic("latency"))) for peer in peers if peer.name not in WIDE_LAYOUTS]
-        disk.wait_until_calm(folder, sizes.calm_seconds)
+        topics = [(peer, stack.enter_context(peer.topic("latency"))) for peer in peers]
+        disk.wait_until_calm(peers[0].cluster.folder, sizes.calm_seconds)
         for _ in range(rounds):
-            for command, name in ("commit", "group commit"), ("busy-commit", "group commit, no idle core"):
-                results.record("disk", name, "disk", nodes, partial(disk.floor, folder, command, nodes, sizes.seconds / 2))
             for peer, topic in topics:
                 latency(results, "end to end", peer, topic, sizes)
                 peer.settle()
 
 
 def wide_latency(results: Results, peers: Sequence[Peer], sizes: Sizes, rounds: int) -> None:
-    for peer in rounds * [peer for peer in peers if peer.name not in MINIMAL_PEERS or peer.name in LEADER_PEERS]:
+    for peer in rounds * list(peers):
         latency(results, f"end to end, {WIDE_PARTITIONS:,} partitions", peer, WIDE_TOPIC, sizes)
         peer.settle()
 
 
 def wide_throughput(results: Results, peers: Sequence[Peer], sizes: Sizes) -> None:
-    for peer in (peer for peer in peers if peer.name not in MINIMAL_PEERS or peer.name in WIDE_LAYOUTS):
+    for peer in peers:
         measure = partial(client.produce, peer, WIDE_TOPIC, sizes.records_wide, KIB, NO_STICKY_PARTITION)
         record(results, f"{PRODUCE_1_KIB}, {WIDE_PARTITIONS:,} partitions", peer, measure)
         peer.settle()

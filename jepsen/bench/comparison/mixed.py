@@ -11,10 +11,10 @@ from harness import TOPIC_RESOURCE, CheckError, accepted, require, retry
 from . import client, disk, memory, usage
 from .client import KIB, LARGE_QUEUE, LINGER_0
 from .load import RATE
-from .peers import FSYNC, KAFKA, MINIMAL, Peer
+from .peers import FSYNC, KAFKA, Peer
 from .results import Figures, Results
 
-PEERS = (FSYNC, KAFKA, MINIMAL)
+PEERS = (FSYNC, KAFKA)
 QUIET = "quiet"
 WARMUP_SECONDS, LIMIT_SECONDS = 2, 300
 MIN_SAMPLES = 100
@@ -99,8 +99,6 @@ def wait_for_cleaner(peer: Peer) -> float:
 def compaction(peer: Peer, size: int) -> Figures:
     """Fills a topic and then enables compaction. Keys are random, so compaction shrinks every closed segment."""
     records = size // KIB
-    if peer.name == MINIMAL:
-        return rewrite(peer, size)
     with peer.topic("compacted", [[1]], {"segment.bytes": size // SEGMENTS}) as topic:
         client.fill(peer, topic, records, keys=records // RECORDS_PER_KEY)
         before = segment_sizes(peer, topic, 1)
@@ -123,26 +121,8 @@ def compaction(peer: Peer, size: int) -> Figures:
     return figures | {"bytes_before": bytes_before, "bytes_after": bytes_after}
 
 
-def rewrite(peer: Peer, size: int) -> Figures:
-    """The I/O of `compaction` for minimal.c, which has no cleaner: reads the log twice, and syncs a copy of a quarter of it in segments."""
-    with peer.topic("rewritten", [[1]]) as topic:
-        client.fill(peer, topic, size // KIB)
-        (path,) = peer.segments(topic, 1)
-        return during(peer, partial(disk.rewrite, path, SEGMENTS, RECORDS_PER_KEY), size)
-
-
-def copy(peer: Peer, size: int) -> Figures:
-    """The I/O of `replica_rebuild` for minimal.c, whose replicas are fixed."""
-    with peer.topic("copied", [[1]]) as topic:
-        client.fill(peer, topic, size // KIB)
-        path = peer.segments(topic, 1)[0]
-        return during(peer, partial(disk.copy, path, path.with_name("copy.log")), size)
-
-
 def replica_rebuild(peer: Peer, size: int) -> Figures:
     """Adds node 3 to a partition on nodes 1 and 2, without a throttle, and measures until it is in the ISR."""
-    if peer.name == MINIMAL:
-        return copy(peer, size)
     with peer.topic("rebuilt", [[1, 2]]) as topic:
         client.fill(peer, topic, size // KIB)
 

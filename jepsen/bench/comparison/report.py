@@ -1,18 +1,14 @@
-"""Prints the medians of the raw results as Markdown tables, and draws the plot."""
+"""Prints the medians of the raw results as Markdown tables."""
 
-import json
 import statistics
-import subprocess
-from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from . import results, tools
+from . import results
 from .mixed import QUIET
 from .peers import FSYNC, KAFKA, OLD, PAGE_CACHE, TITLES
 from .results import Figures
 
-PLOT = "latency-throughput.svg"
 LABELS = {
     "records_per_s": "records/s",
     "p50_ms": "p50, ms",
@@ -22,12 +18,9 @@ LABELS = {
     "client_cpu_s_per_million": "client CPU, s per million records",
     "peak_rss_mib": "peak RSS of all nodes, MiB",
     "switches_per_record": "brokers' context switches per record",
-    "system_calls_per_record": "brokers' system calls per record",
     "steal_percent": "steal time, % of the machine",
     "jit_percent": "JIT compilers, % of broker CPU",
     "seconds": "duration, s",
-    "cpu_seconds": "broker CPU, s",
-    "read_mib": "read from the disk, MiB",
     "core_percent": "CPU of the busiest node, % of a core",
     "rss_mib": "RSS of the largest node, MiB",
 }
@@ -98,15 +91,6 @@ def ratio_text(value: float | None, reference: float | None) -> str:
     return "no figure" if value is None or not reference else f"{value / reference:.2f}x"
 
 
-def disk_table(disk: Cases) -> None:
-    figures = {"mib_per_s": "MiB/s", "core_percent": "CPU, % of a core", "p50_ms": "p50, ms", "p99_ms": "p99, ms"}
-    rows = []
-    for (nodes, name), case in disk.items():
-        values = (median(case["disk"], figure) for figure in figures)
-        rows.append([nodes, name, *("" if value is None else number(value) for value in values)])
-    table("The disk without a broker", ["Nodes", "Case", *figures.values()], rows)
-
-
 def slowdown_table(mixed: Cases) -> None:
     def slowdown(nodes: int, case: Case, peer: str) -> str:
         return ratio_text(median(case.get(peer, []), "p99_ms"), median(mixed.get((nodes, QUIET), {}).get(peer, []), "p99_ms"))
@@ -127,21 +111,9 @@ def thread_table(cases: Cases) -> None:
     table("Share of broker CPU by thread name", ["Nodes", "Case", *(TITLES[peer] for peer in peers)], rows)
 
 
-def draw(curve: Cases, path: Path) -> None:
-    points: dict[str, list[Figures]] = defaultdict(list)
-    for peer in peers_of(curve):
-        for case in curve.values():
-            point = {figure: median(case.get(peer, []), figure) for figure in ("records_per_s", "p50_ms", "p99_ms")}
-            if None not in point.values():
-                points[TITLES[peer]].append(point)
-    if points:
-        subprocess.run([tools.plot_python(), "-I", tools.HERE / "plot.py", path], input=json.dumps(points), text=True, check=True)
-        print(f"![End-to-end latency against throughput]({path.name})\n")
-
-
 def print_report(folder: Path) -> None:
     rows = results.read(folder)
-    load, curve, mixed, scale = (cases_of(rows, part) for part in ("load", "curve", "mixed", "scale"))
+    load, mixed, scale = (cases_of(rows, part) for part in ("load", "mixed", "scale"))
     for description in dict.fromkeys(row["description"] for row in rows if row["part"] == "run"):
         print(description)
     print("Figures are medians. Ratios are to Kafka, and losses are in bold. A case with a failed round has no figure.")
@@ -157,12 +129,8 @@ def print_report(folder: Path) -> None:
         comparison("How warm Kafka was", load, ("jit_percent",), (KAFKA,))
     if {OLD, PAGE_CACHE} <= set(peers_of(load)):
         comparison("Page-cache mode: ratios to the old build", load, main_figures, (PAGE_CACHE, OLD), baseline=OLD)
-    disk_table(cases_of(rows, "disk"))
-    comparison("Latency against throughput", curve, ("records_per_s", "p50_ms", "p99_ms"))
-    draw(curve, folder / PLOT)
     comparison("Mixed load: a tailing consumer", mixed, ("p50_ms", "p99_ms", "seconds", "steal_percent"))
     slowdown_table(mixed)
-    comparison("Upkeep", cases_of(rows, "upkeep"), ("cpu_seconds", "peak_rss_mib", "read_mib", "seconds", "system_calls_per_record"))
     comparison("Many topics", scale, ("seconds", "core_percent", "rss_mib"))
     comparison("Failover", cases_of(rows, "failover"), ("max_ms",))
     thread_table(load | scale)

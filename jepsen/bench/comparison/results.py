@@ -12,7 +12,7 @@ from harness import TRANSIENT, CheckError
 
 Figures = dict[str, Any]
 FILE = "results.jsonl"
-PROGRESS_FIGURES = "records_per_s broker_cpu_s_per_million p50_ms p99_ms max_ms seconds cpu_seconds mib_per_s read_mib core_percent rss_mib"
+PROGRESS_FIGURES = "records_per_s broker_cpu_s_per_million p50_ms p99_ms max_ms seconds core_percent rss_mib"
 
 
 def progress(text: str) -> None:

@@ -1,4 +1,4 @@
-"""Builds the C programs and installs matplotlib, on demand and outside the checkout."""
+"""Builds loadgen.c, on demand and outside the checkout."""
 
 import functools
 import hashlib
@@ -10,8 +10,6 @@ from pathlib import Path
 from harness import CACHE
 
 HERE = Path(__file__).resolve().parent
-
-MATPLOTLIB = "matplotlib==3.11.2"
 
 
 def compiled(name: str, *libraries: str) -> Path:
@@ -36,18 +34,3 @@ def install_library(header: str, package: str) -> None:
 def load_generator() -> Path:
     install_library("librdkafka/rdkafka.h", "librdkafka-dev")
     return compiled("loadgen", "-lrdkafka")
-
-
-@functools.cache
-def minimal_broker() -> Path:
-    install_library("isa-l/crc.h", "libisal-dev")
-    return compiled("minimal", "-lssl", "-lcrypto", "-lisal")
-
-
-def plot_python() -> Path:
-    """A Python interpreter that has matplotlib."""
-    environment = CACHE / "plot"
-    if not (environment / "bin/pip").exists():
-        subprocess.run([sys.executable, "-m", "venv", environment], check=True)
-    subprocess.run([environment / "bin/pip", "install", "-q", "--disable-pip-version-check", MATPLOTLIB], check=True, stdout=sys.stderr)
-    return environment / "bin/python"

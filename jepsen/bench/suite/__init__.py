@@ -1,0 +1,1 @@
+"""The rows of jepsen/bench/table, and how they are measured."""
