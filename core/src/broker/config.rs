@@ -25,9 +25,6 @@ pub struct Config {
     pub quorum: QuorumConfig,
     /// Bytes of recent batches cached in memory, for all logs together.
     pub tail_bytes_max: u64,
-    /// How many committed metadata records a running broker applies before it serves requests
-    /// again. At least 1.
-    pub metadata_step_records: usize,
     /// A log directory with fewer free bytes rejects produce requests.
     pub reserve_bytes: u64,
     /// The SASL settings. By default, a SASL listener accepts nobody.
@@ -62,7 +59,6 @@ impl Config {
                 .expect("the quorum properties were validated"),
             broker,
             tail_bytes_max: TAIL_BYTES_DEFAULT,
-            metadata_step_records: 500,
             reserve_bytes: RESERVE_BYTES_DEFAULT,
             sasl: SaslConfig::default(),
             has_bucket: false,

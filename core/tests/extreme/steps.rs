@@ -282,13 +282,14 @@ fn many_topics() {
     let names: Vec<_> = (0..TOPICS).map(|number| format!("topic_{number}")).collect();
     let led = meter.partitions_led();
     meter.register_other_broker();
-    // The controller plans the topics, and then two requests with their log directories.
-    meter.with_long_steps("creating topics", &[250 * TOPICS, 45 * TOPICS, 17 * TOPICS], |meter| {
+    // The topics are planned and applied, and then two requests with their log directories.
+    let long = [250, 100, 45, 17, 17, 17].map(|per_topic| per_topic * TOPICS);
+    meter.with_long_steps("creating topics", &long, |meter| {
         meter.create_topics(&names);
         meter.advance(SECOND);
     });
     meter.in_steps("creating one more", |meter| meter.create_topics(&["one_more".to_owned()]));
-    meter.with_long_steps("fencing their leader", &[50 * TOPICS], |meter| {
+    meter.with_long_steps("fencing their leader", &[50 * TOPICS, 20 * TOPICS], |meter| {
         meter.set_fenced(OTHER, true)
     });
     assert_eq!(meter.partitions_led(), led + TOPICS + 1);
@@ -309,7 +310,7 @@ fn many_topics() {
         let response = answer!(IncrementalAlterConfigs, meter.ask(CLIENT, 1, request));
         assert!(response.responses[0].error_code.is_none());
     });
-    meter.with_long_steps("deleting topics", &[35 * TOPICS], |meter| {
+    meter.with_long_steps("deleting topics", &[35 * TOPICS, 35 * TOPICS], |meter| {
         meter.ask(CLIENT, 5, DeleteTopicsRequest { topic_names: names, ..Default::default() });
         meter.advance(SECOND);
     });

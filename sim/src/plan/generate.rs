@@ -78,10 +78,6 @@ impl Plan {
             durability,
             segment_bytes: *pick(rng, &[1_000, 4_000, 20_000, 1 << 20]),
             tail_bytes: *pick(rng, &[0, 2_000, 50_000, 16 << 20]),
-            metadata_step_records: *pick(
-                &mut rng::stream(seed, "metadata steps"),
-                &[None, None, None, None, None, None, Some(1), Some(4)],
-            ),
             index_interval: *pick(rng, &[1, 200, 4_096]),
             index_run: *pick(&mut rng::stream(seed, "index"), &[1, 4, 64]),
             open_files: *pick(rng, &[2, 8, 512]),

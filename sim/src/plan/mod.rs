@@ -143,9 +143,6 @@ pub struct Plan {
     pub segment_bytes: u32,
     /// The size of the broker's cache of recent batches.
     pub tail_bytes: u64,
-    /// How many metadata records a broker applies in one step, if not the default. Only on the mesh.
-    #[serde(default)]
-    pub metadata_step_records: Option<usize>,
     /// Bytes between index entries.
     pub index_interval: u64,
     /// The number of index entries written at once.

@@ -56,7 +56,6 @@ pub(crate) const SIMPLER: &[fn(&mut Plan)] = &[
     |plan| plan.codec = false,
     |plan| plan.segment_bytes = 1 << 20,
     |plan| plan.tail_bytes = 16 << 20,
-    |plan| plan.metadata_step_records = None,
     |plan| (plan.index_interval, plan.index_run, plan.open_files) = (4_096, 64, 512),
     |plan| plan.producers.truncate(1),
     |plan| plan.readers = 1,

@@ -20,15 +20,15 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommitId(pub u64);
 
-/// A batch that is in the log and not replayed, or what remains of one.
+/// A batch that is in the log and not committed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Uncommitted {
-    /// The offset of the first of `records`.
+    /// Its base offset.
     base: Offset,
     /// The batch is committed when the high watermark reaches this offset.
     end: Offset,
     size: Size,
-    records: VecDeque<Record>,
+    records: Vec<Record>,
 }
 
 /// A batch's size in the log, and its timestamp.
@@ -56,8 +56,6 @@ pub struct Controller {
     committed: Image,
     /// The log is committed and replayed up to here.
     applied: Offset,
-    /// Whether `applied` is within a batch.
-    is_within_batch: bool,
     /// The timestamp of the last replayed batch.
     applied_time: Timestamp,
     /// The changes from a restored snapshot, to be reported by the next `commit`.
@@ -84,10 +82,6 @@ pub struct Committed {
     pub done: Vec<CommitId>,
     /// The size of the committed batches.
     pub bytes: u64,
-    /// The number of replayed records, and of the partitions that they deleted.
-    pub work: usize,
-    /// Whether the limit on `work` has left committed records for a later call.
-    pub is_incomplete: bool,
 }
 
 impl Controller {
@@ -137,11 +131,6 @@ impl Controller {
         self.transaction.is_some()
     }
 
-    /// Whether a batch is replayed in part. No snapshot can be taken then.
-    pub fn is_within_batch(&self) -> bool {
-        self.is_within_batch
-    }
-
     /// Whether this is the active controller, which may make plans.
     #[must_use]
     pub fn is_active(&self) -> bool {
@@ -180,7 +169,7 @@ impl Controller {
             base,
             end,
             size: Size::of(header),
-            records: VecDeque::new(),
+            records: Vec::new(),
         });
         self.end = end;
     }
@@ -216,7 +205,6 @@ impl Controller {
         self.unreported_changes.extend(self.committed.changes_to(&image));
         self.uncommitted.clear();
         self.transaction = None;
-        self.is_within_batch = false;
         self.committed = image;
         self.applied = end;
         self.applied_time = time;
@@ -265,7 +253,7 @@ impl Controller {
                 base,
                 end: self.end,
                 size: Size::of(batch.header()),
-                records: records.into(),
+                records,
             });
         }
         (id, batch)
@@ -276,41 +264,17 @@ impl Controller {
     /// # Errors
     /// A record is inconsistent with the preceding ones. A controller never writes such a log.
     pub fn commit(&mut self, high: Offset) -> Result<Committed, String> {
-        self.commit_at_most(high, usize::MAX)
-    }
-
-    /// Like `commit`, but after `work_max` it stops at the next image that a broker may act on.
-    ///
-    /// # Errors
-    /// As for `commit`.
-    pub fn commit_at_most(&mut self, high: Offset, work_max: usize) -> Result<Committed, String> {
         let mut committed = Committed {
             changes: std::mem::take(&mut self.unreported_changes),
             ..Committed::default()
         };
-        let mut may_stop = true;
-        while let Some(first) = self.uncommitted.front_mut().filter(|first| first.end <= high) {
-            if may_stop && committed.work >= work_max && !first.records.is_empty() {
-                committed.is_incomplete = true;
-                break;
+        while let Some(first) = self.uncommitted.pop_front_if(|first| first.end <= high) {
+            for (at, record) in (first.base.0..).zip(first.records) {
+                self.replay(at, record, &mut committed.changes)?;
             }
-            let Some(record) = first.records.pop_front() else {
-                committed.bytes += u64::from(first.size.bytes);
-                (self.applied, self.applied_time) = (first.end, first.size.time);
-                (self.is_within_batch, may_stop) = (false, true);
-                self.uncommitted.pop_front();
-                continue;
-            };
-            let at = first.base;
-            first.base = at.plus(1);
-            (self.applied, self.is_within_batch) = (first.base, true);
-            may_stop = first.records.front().is_some_and(|next| are_separable(&record, next));
-            committed.work += 1;
-            if let Record::RemoveTopic(removal) = &record {
-                let topic = self.committed.topic_by_id(removal.topic_id);
-                committed.work += topic.map_or(0, |topic| topic.partitions.len());
-            }
-            self.replay(at.0, record, &mut committed.changes)?;
+            committed.bytes += u64::from(first.size.bytes);
+            self.applied = first.end;
+            self.applied_time = first.size.time;
         }
         while let Some((id, _)) = self.waiting.pop_front_if(|(_, end)| *end <= self.applied) {
             committed.done.push(id);
@@ -391,23 +355,12 @@ impl Controller {
     }
 }
 
-/// Whether a broker may act on the image between two records of a batch. It must never see a topic
-/// without all its partitions and configs, which follow the topic's record.
-fn are_separable(record: &Record, next: &Record) -> bool {
-    matches!(
-        (record, next),
-        (Record::Partition(_), Record::Topic(_))
-            | (Record::RemoveTopic(_), Record::RemoveTopic(_))
-            | (Record::PartitionChange(_), Record::PartitionChange(_))
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use klamm_protocol::id::{BrokerId, PartitionIndex, Uuid};
+    use klamm_protocol::id::Uuid;
     use klamm_protocol::testing::panics;
-    use klamm_protocol::wire::records::metadata::{PartitionRecord, TopicRecord};
+    use klamm_protocol::wire::records::metadata::TopicRecord;
 
     /// An active controller that has proposed two topics, each in a batch.
     fn proposing() -> Controller {
@@ -418,37 +371,6 @@ mod tests {
             controller.propose(vec![Record::Topic(topic)], Timestamp(0));
         }
         controller
-    }
-
-    #[test]
-    fn a_limited_commit_stops_only_between_topics() {
-        let mut controller = Controller::default();
-        controller.activate();
-        let mut records = Vec::new();
-        for number in [1, 2] {
-            let topic_id = Uuid([number; 16]);
-            records.push(Record::Topic(TopicRecord { name: format!("t{number}"), topic_id }));
-            records.extend((0..3).map(|index| {
-                Record::Partition(PartitionRecord {
-                    topic_id,
-                    partition_id: PartitionIndex(index),
-                    replicas: vec![BrokerId(1)],
-                    isr: vec![BrokerId(1)],
-                    leader: BrokerId(1),
-                    ..Default::default()
-                })
-            }));
-        }
-        let (id, _) = controller.propose(records, Timestamp(0));
-        let mut step = |work_max| {
-            let Committed { done, is_incomplete, .. } =
-                controller.commit_at_most(Offset(8), work_max).unwrap();
-            (controller.applied().0, controller.is_within_batch(), is_incomplete, done)
-        };
-        assert_eq!(step(0), (0, false, true, vec![]));
-        assert_eq!(step(1), (4, true, true, vec![]));
-        assert_eq!(step(1), (8, false, false, vec![id]));
-        controller.check_all();
     }
 
     #[test]

@@ -115,10 +115,6 @@ impl Context {
         self.config.reserve_bytes
     }
 
-    pub(crate) fn metadata_step_records(&self) -> usize {
-        self.config.metadata_step_records
-    }
-
     pub(crate) fn sasl_config(&self) -> &SaslConfig {
         &self.config.sasl
     }

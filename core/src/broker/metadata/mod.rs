@@ -6,7 +6,6 @@
 //! on disk. It applies committed changes to the `ReplicaManager`, and reports them upwards as
 //! [`MetadataEvent`]s.
 
-mod apply;
 mod clocks;
 mod cluster_size;
 mod config_warnings;
@@ -27,14 +26,13 @@ pub(crate) use fetch::FETCH_WAIT_MAX;
 use super::config::{SmallFiles, period};
 use super::context::{
     CallOutcome, Calls, Context, Deadline, Operations, Phase, StoreOutcome, TimerKind, Timers,
-    earliest,
 };
 use super::io::Fetched;
 use super::replica::{Appended, METADATA, MetadataLogEvent, ReplicaManager};
 use klamm_config::keys;
 use klamm_log::log::snapshot::SnapshotId;
 use klamm_metadata::controller::snapshot::Contents;
-use klamm_metadata::controller::{Change, CommitId, Controller, Image, Record};
+use klamm_metadata::controller::{Change, CommitId, Committed, Controller, Image, Record};
 use klamm_metadata::quorum::Quorum;
 use klamm_protocol::collections::SortedSet;
 use klamm_protocol::id::PartitionId;
@@ -125,7 +123,6 @@ pub(crate) struct MetadataManager {
     /// started.
     has_caught_up: bool,
     startup: load::Startup,
-    backlog: apply::Backlog,
     clocks: clocks::Clocks,
     fetch: fetch::FetchState,
     history: history::History,
@@ -149,7 +146,6 @@ impl MetadataManager {
             quorum: None,
             has_caught_up: false,
             startup: load::Startup::new(files),
-            backlog: apply::Backlog::new(cx),
             clocks: clocks::Clocks::default(),
             fetch: fetch::FetchState::default(),
             history: history::History::new(files),
@@ -262,6 +258,35 @@ impl MetadataManager {
         Some(appended)
     }
 
+    /// Applies the records below `high` to the image and to the local replicas.
+    fn apply_committed(&mut self, cx: &mut Context, replicas: &mut ReplicaManager, high: Offset) {
+        if self.is_below_recovery_floor(cx, replicas) {
+            return;
+        }
+        let brokers = self.image().brokers().len();
+        let Committed { mut changes, done, bytes } = match self.images.commit(high) {
+            Ok(committed) => committed,
+            Err(why) => return cx.halt_on_metadata(why),
+        };
+        if bytes > 0 || !changes.is_empty() {
+            self.settings.refresh(
+                cx,
+                self.images.image(),
+                self.quorum.as_ref().map(Quorum::voters),
+                &mut changes,
+            );
+        }
+        self.config_warnings.check(cx, self.images.image(), &changes);
+        if self.is_active() && self.image().brokers().len() > brokers {
+            internal_topics::warn(cx, self.image());
+        }
+        let creating = replicas.apply_changes(cx, self.image(), &changes);
+        if !changes.is_empty() || !done.is_empty() {
+            self.events.push_back(MetadataEvent::Committed { changes, proposals: done, creating });
+        }
+        self.snapshot_if_due(cx, replicas, bytes);
+    }
+
     pub(crate) fn on_log_event(
         &mut self,
         cx: &mut Context,
@@ -274,10 +299,7 @@ impl MetadataManager {
             MetadataLogEvent::Flushed => {
                 self.with_quorum(cx, replicas, |quorum, now, tail| quorum.on_flush(now.at, tail))
             }
-            MetadataLogEvent::Unreadable { why } => {
-                self.finish_backlog(cx, replicas);
-                self.recover(cx, replicas, why);
-            }
+            MetadataLogEvent::Unreadable { why } => self.recover(cx, replicas, why),
             MetadataLogEvent::CorruptBatch { at, why } => {
                 self.replace_corrupt_segments(cx, replicas, at, &why)
             }
@@ -299,7 +321,7 @@ impl MetadataManager {
 
     /// Without the quorum's own deadline: see `quorum_deadline`.
     pub(crate) fn deadline(&self) -> Deadline {
-        earliest([self.timers.deadline(), self.backlog.deadline()])
+        self.timers.deadline()
     }
 
     pub(crate) fn on_timer(&mut self, cx: &mut Context, replicas: &mut ReplicaManager) {
@@ -316,7 +338,7 @@ impl MetadataManager {
                 let next_check = self.leader_watch.check(cx, restarts);
                 self.timers.set_at(next_check, Timer::LeaderWatch);
             }
-            None => self.continue_backlog(cx, replicas),
+            None => {}
         }
     }
 

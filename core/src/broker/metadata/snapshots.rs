@@ -208,8 +208,7 @@ impl MetadataManager {
         let is_allowed = !self.snapshots.is_writing
             && !replicas.storage().is_deleting()
             && matches!(cx.phase(), Phase::Joining | Phase::Running);
-        let is_complete = !self.images.is_in_transaction() && !self.images.is_within_batch();
-        if is_due && is_allowed && is_complete {
+        if is_due && is_allowed && !self.images.is_in_transaction() {
             self.write_snapshot(cx, replicas);
         }
     }

@@ -486,15 +486,11 @@ fn spec(plan: &Plan, node: u32, directories: &[Uuid]) -> Spec {
     if plan.nodes > 1 && plan.voters().any(|voter| voter == node) {
         broker.controllers = vec![controller_endpoint(node)];
     }
-    let defaults = Config::new(broker);
     Spec {
         config: Config {
             tail_bytes_max: plan.tail_bytes,
-            metadata_step_records: plan
-                .metadata_step_records
-                .unwrap_or(defaults.metadata_step_records),
             reserve_bytes: nodes::RESERVE_BYTES,
-            ..defaults
+            ..Config::new(broker)
         },
         identity: nodes::owner(node),
         options: nodes::store_options(plan),
