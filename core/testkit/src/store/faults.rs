@@ -2,8 +2,8 @@
 
 use super::MemoryStore;
 use klamm_config::quorum::METADATA_FOLDER;
-use klamm_log::store::{READ_ERROR, StoreFault, StoreOp};
-use klamm_protocol::id::{DirId, LogId, Offset};
+use klamm_log::store::{StoreFault, StoreOp};
+use klamm_protocol::id::{DirId, LogId};
 use std::collections::BTreeSet;
 
 /// How the disks misbehave. By default they do not.
@@ -28,13 +28,6 @@ pub struct Faults {
 }
 
 impl MemoryStore {
-    pub(super) fn check_reads(&self, folder: &str, at: Offset) -> Result<(), StoreFault> {
-        if self.faults.fails_reads == Some(folder) {
-            return Err(StoreFault::Damaged { at, why: READ_ERROR.to_owned() });
-        }
-        Ok(())
-    }
-
     /// Fails an operation that meets a fault.
     pub(super) fn check_faults(&mut self, op: &StoreOp) -> Result<(), StoreFault> {
         match *op {

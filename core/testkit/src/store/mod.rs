@@ -14,7 +14,7 @@ use klamm_config::quorum::METADATA_FOLDER;
 use klamm_log::log::checkpoint::{SYNCED_METADATA, encode_tail};
 use klamm_log::log::producers::Producers;
 use klamm_log::log::{FoundDir, FoundLog, Recovered};
-use klamm_log::store::{Cleaned, Outcome, StoreFault, StoreOp, Stored};
+use klamm_log::store::{Cleaned, Outcome, READ_ERROR, StoreFault, StoreOp, Stored};
 use klamm_protocol::Response;
 use klamm_protocol::collections::{SortedMap, SortedSet};
 use klamm_protocol::id::{DirId, LogId, Offset, Uuid};
@@ -140,7 +140,9 @@ impl MemoryStore {
     /// Opens a log. Its producer snapshots outside its segments are removed.
     fn recover(&mut self, id: LogId) -> Result<Recovered, StoreFault> {
         let log = self.log(id)?;
-        self.check_reads(&log.name, log.base())?;
+        if self.faults.fails_reads == Some(&log.name) && !log.batches.is_empty() {
+            return Err(StoreFault::Damaged { at: log.base(), why: READ_ERROR.to_owned() });
+        }
         let offsets = log.base()..=log.end();
         self.remove_files(id, |name| {
             snapshot_offset(name).is_some_and(|at| !offsets.contains(&at))

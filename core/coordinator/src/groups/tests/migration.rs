@@ -260,6 +260,7 @@ fn the_timers_of_a_group_that_changed_its_protocol_end_with_the_leadership() {
     bench.pass(Duration::from_secs(1));
     assert_eq!(bench.heartbeat_now(joining("g", "new")).error_code, ErrorCode::NONE);
     (0..3).for_each(|at| bench.coordinator.unload(PartitionIndex(at)));
+    bench.coordinator.tick(bench.now, &bench.catalog);
     assert_eq!(bench.coordinator.deadline(), None);
     bench.pass(Duration::from_secs(60));
 }
