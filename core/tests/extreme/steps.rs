@@ -283,7 +283,7 @@ fn many_topics() {
     let led = meter.partitions_led();
     meter.register_other_broker();
     // The topics are planned and applied, and then two requests with their log directories.
-    let long = [250, 100, 45, 17, 17, 17].map(|per_topic| per_topic * TOPICS);
+    let long = [250, 65, 45, 25].map(|per_topic| per_topic * TOPICS);
     meter.with_long_steps("creating topics", &long, |meter| {
         meter.create_topics(&names);
         meter.advance(SECOND);
@@ -310,7 +310,7 @@ fn many_topics() {
         let response = answer!(IncrementalAlterConfigs, meter.ask(CLIENT, 1, request));
         assert!(response.responses[0].error_code.is_none());
     });
-    meter.with_long_steps("deleting topics", &[35 * TOPICS, 35 * TOPICS], |meter| {
+    meter.with_long_steps("deleting topics", &[45 * TOPICS, 35 * TOPICS], |meter| {
         meter.ask(CLIENT, 5, DeleteTopicsRequest { topic_names: names, ..Default::default() });
         meter.advance(SECOND);
     });
