@@ -238,7 +238,8 @@ mod tests {
 
     #[tokio::test]
     async fn logs_that_have_rolled_together_share_one_write_of_their_recovery_points() {
-        let requests: [fn(&Arc<Committer>, &Arc<Log>); 2] =
+        type Request = fn(&Arc<Committer>, &Arc<Log>);
+        let requests: [Request; 2] =
             [Committer::request_sealed, |committer, log| committer.request_sync(log, None)];
         for request in requests {
             let (cx, mut tasks, _root) = DirContext::temporary().await;
