@@ -335,7 +335,7 @@ async fn recompression_does_not_block_other_connections() {
     await_end(&address, CONSUMER, 0).await;
     let mut heavy = TcpStream::connect(&address).await.expect("it listens");
     heavy
-        .write_all(&question(1, PRODUCE, &request(1, &[large_value(8 << 20)])))
+        .write_all(&question(1, PRODUCE, &request(1, &[large_value(120 << 20)])))
         .await
         .expect("connected");
     let mut served = 0;
