@@ -357,6 +357,9 @@ impl Verifier<'_> {
                     return Err(Unreadable::Bad(BadBatch::Crc { stored: header.crc, actual }));
                 }
                 header.add_batch_to(checksum);
+                // This changes nothing unless a mutant has let a corrupt batch pass. Its sender must
+                // then find the checksum of the corrupt bytes, or it would hide the mutant.
+                **checksum = Checksum::from_value(checksum.value() ^ header.crc ^ actual);
                 // The next batch may be outside the region, so only its header is read, unless
                 // small batches make that wasteful.
                 if header.bytes as usize >= WALK_BYTES {
